@@ -89,17 +89,14 @@ thread_local! {
 /// that saves at least 1/32; with `None`, or when it does not pay, it is stored raw. Data that does not
 /// compress is recognised from a sample, so a high level costs little on it.
 pub fn seal(plain: &[u8], level: Option<i32>) -> Bytes {
-    level
-        .filter(|_| plain.len() >= MIN_COMPRESS)
-        .map(|level| level.clamp(MIN_LEVEL, MAX_LEVEL))
-        .filter(|&level| looks_compressible(plain, level))
-        .and_then(|level| compress(plain, level, plain.len() - plain.len() / 32))
-        .unwrap_or_else(|| {
-            let mut envelope = Vec::with_capacity(plain.len() + OVERHEAD);
-            envelope.push(RAW);
-            envelope.extend_from_slice(plain);
-            envelope.into()
-        })
+    level.and_then(|level| compressed(plain, level)).unwrap_or_else(|| [&[RAW], plain].concat().into())
+}
+
+/// As [`seal`], but `None` where compressing does not pay.
+pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
+    let level = level.clamp(MIN_LEVEL, MAX_LEVEL);
+    let may_pay = plain.len() >= MIN_COMPRESS && looks_compressible(plain, level);
+    may_pay.then(|| compress(plain, level, plain.len() - plain.len() / 32))?
 }
 
 /// Unwraps an envelope: the plain block, whose hash is `expect` and whose size is at most `max_size`.

@@ -6,15 +6,20 @@
 
 use crate::env::{Dropped, Env};
 use bytes::Bytes;
-use lanes::LANES;
 use md5::block_api::compress;
 use parking_lot::Mutex;
 use std::array::from_fn;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use steps::LANES;
 use tokio::sync::oneshot;
 
+#[cfg(target_arch = "x86_64")]
+mod avx;
 mod lanes;
+#[cfg(all(target_arch = "aarch64", target_endian = "little"))]
+mod neon;
+mod steps;
 
 const BLOCK: usize = 64;
 /// Blocks hashed before others may join.
@@ -82,6 +87,8 @@ pub struct Together(Mutex<Shared>);
 
 #[derive(Default)]
 struct Shared {
+    /// In no hurry yet: they go along with the next that is.
+    gathering: Vec<Job>,
     /// To be taken by who hashes.
     waiting: VecDeque<Job>,
     /// Lanes that those who hash now have left.
@@ -96,22 +103,43 @@ struct Job {
 }
 
 impl Together {
-    /// Takes in what comes next in a stream.
-    pub async fn update(self: &Arc<Self>, env: &Env, mut md5: Md5, data: &Bytes) -> Result<Md5, Dropped> {
+    /// Takes in what comes next in a stream. Until `hurry` ends it waits for others to fill the lanes: two streams take as long as eight.
+    pub async fn update(
+        self: &Arc<Self>,
+        env: &Env,
+        mut md5: Md5,
+        data: &Bytes,
+        hurry: impl Future<Output = ()>,
+    ) -> Result<Md5, Dropped> {
         let data = data.slice_ref(md5.begin(data));
-        let (done, result) = oneshot::channel();
-        let is_wanted = {
+        let (done, mut result) = oneshot::channel();
+        let is_full = {
             let mut shared = self.0.lock();
-            shared.waiting.push_back(Job { md5, data, done });
-            let is_wanted = shared.waiting.len() > shared.free;
-            shared.free += if is_wanted { lanes::count() } else { 0 };
-            is_wanted
+            shared.gathering.push(Job { md5, data, done });
+            shared.gathering.len() >= lanes::count()
         };
-        if is_wanted {
+        if !is_full {
+            tokio::select! { biased;
+                md5 = &mut result => return md5.map_err(|_| Dropped),
+                () = hurry => {}
+            }
+        }
+        self.begin(env);
+        result.await.map_err(|_| Dropped)
+    }
+
+    /// Has all hashed that has gathered.
+    fn begin(self: &Arc<Self>, env: &Env) {
+        let mut shared = self.0.lock();
+        let gathered = std::mem::take(&mut shared.gathering);
+        shared.waiting.extend(gathered);
+        let threads = shared.waiting.len().saturating_sub(shared.free).div_ceil(lanes::count());
+        shared.free += threads * lanes::count();
+        drop(shared);
+        for _ in 0..threads {
             let this = self.clone();
             env.tasks.run_blocking(Box::new(move || this.hash()));
         }
-        result.await.map_err(|_| Dropped)
     }
 
     /// Hashes until nothing waits.
@@ -192,7 +220,7 @@ mod tests {
     async fn digest(together: &Arc<Together>, pieces: usize, data: &Bytes) -> [u8; 16] {
         let mut md5 = Md5::default();
         for _ in 0..pieces {
-            md5 = together.update(&Env::real(), md5, data).await.unwrap();
+            md5 = together.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
         }
         md5.finish()
     }

@@ -15,6 +15,8 @@ pub const GET_BLOCKS_AHEAD: usize = 4;
 pub const IN_LINE_BYTES: usize = 64 << 10;
 /// Blocks that may wait for one upload's digests.
 pub const DIGEST_QUEUE: usize = 2;
+/// How long a block waits at most to be digested together with those of other uploads. Its own upload goes on meanwhile.
+pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// Tries of a write that replicas call outdated, each above the newest stamp seen.
 pub const MAX_OUTDATED_TRIES: usize = 12;
 /// Longest wait for others at this gateway who write the same row conditionally.
@@ -43,6 +45,8 @@ pub const LIST_MAX_ROUNDS: usize = 256;
 pub const LIST_MIN_READ: usize = 100;
 /// A used control record is read again this often.
 pub const CONTROL_REFRESH: Duration = Duration::from_secs(1);
+/// After so long all gateways that use a control record have read it again.
+pub const CONTROL_TOLD: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
 /// Control records that are kept fresh in one round.
 pub const CONTROL_REFRESH_BATCH: usize = 64;
 /// Keys that are asked for at once because this gateway does not know them.

@@ -6,7 +6,7 @@
 
 use super::Blocks;
 use crate::error::DomainError;
-use crate::limits::{DIGEST_QUEUE, IN_LINE_BYTES};
+use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use hayloft_common::env::{Dropped, Env};
@@ -15,7 +15,7 @@ use hayloft_common::schema::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 /// One of S3's extra checksums, being computed.
 pub(crate) enum Sum {
@@ -126,7 +126,13 @@ impl Digesting {
     }
 
     /// As [`Digesting::update`] for much, in other threads.
-    async fn update_beside(self, env: &Env, together: &Arc<Together>, data: Bytes) -> Result<Self, Dropped> {
+    async fn update_beside(
+        self,
+        env: &Env,
+        together: &Arc<Together>,
+        data: Bytes,
+        hurry: impl Future<Output = ()>,
+    ) -> Result<Self, Dropped> {
         let Self { md5, sum } = self;
         let summed = async {
             let Some((algorithm, mut sum)) = sum else { return Ok(None) };
@@ -137,7 +143,7 @@ impl Digesting {
             });
             Ok(Some((algorithm, summed.await?)))
         };
-        let (md5, sum) = tokio::try_join!(together.update(env, md5, &data), summed)?;
+        let (md5, sum) = tokio::try_join!(together.update(env, md5, &data, hurry), summed)?;
         Ok(Self { md5, sum })
     }
 
@@ -156,6 +162,9 @@ impl Digesting {
 /// A task that digests blocks in the order given. Dropping it ends the task.
 pub(crate) struct DigestTask {
     blocks: mpsc::Sender<Bytes>,
+    /// So many blocks, from the first on, hold up the body unless they are digested now.
+    due: watch::Sender<usize>,
+    pushed: usize,
     result: oneshot::Receiver<Digesting>,
 }
 
@@ -164,13 +173,17 @@ impl DigestTask {
         let (sender, mut queue) = mpsc::channel::<Bytes>(DIGEST_QUEUE);
         let (done, result) = oneshot::channel();
         let (env, together) = (blocks.rows.env.clone(), blocks.md5.clone());
+        let (due, mut are_due) = watch::channel(0);
         blocks.rows.env.spawn("digest", async move {
+            let mut taken = 0;
             while let Some(block) = queue.recv().await {
+                taken += 1;
                 if block.len() <= IN_LINE_BYTES {
                     state.update(&block);
                     continue;
                 }
-                match state.update_beside(&env, &together, block).await {
+                let is_due = tokio::time::timeout(DIGEST_GATHER, are_due.wait_for(|due| *due >= taken));
+                match state.update_beside(&env, &together, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,
                 }
@@ -178,16 +191,18 @@ impl DigestTask {
             // Nobody may wait any more: then the body failed.
             let _ = done.send(state);
         });
-        Self { blocks: sender, result }
+        Self { blocks: sender, due, pushed: 0, result }
     }
 
     /// Hands over the next block; waits while too many are queued.
-    pub(crate) async fn push(&self, block: Bytes) -> Result<(), DomainError> {
+    pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> Result<(), DomainError> {
+        self.pushed += 1;
+        self.due.send_replace(if is_last { self.pushed } else { self.pushed.saturating_sub(DIGEST_QUEUE) });
         self.blocks.send(block).await.map_err(|_| DomainError::from(Dropped))
     }
 
     pub(crate) async fn finish(self) -> Result<Digests, DomainError> {
-        drop(self.blocks);
+        drop((self.blocks, self.due));
         let state = self.result.await.map_err(|_| DomainError::from(Dropped))?;
         Ok(state.finish())
     }

@@ -220,7 +220,7 @@ pub(crate) async fn receive(
         check_length(size, checks.length)?;
         while !piece.is_empty() {
             if filling.as_ref().is_some_and(Filling::is_full) {
-                receiver.send(filling.take()).await?;
+                receiver.send(filling.take(), false).await?;
             }
             let mut block = match filling.take() {
                 Some(block) => block,
@@ -330,9 +330,9 @@ impl<'a> Receiver<'a> {
     }
 
     /// Hashes, seals and sends a block.
-    async fn send(&mut self, filling: Option<Filling<'_>>) -> Result<(), DomainError> {
+    async fn send(&mut self, filling: Option<Filling<'_>>, is_last: bool) -> Result<(), DomainError> {
         let Some(filling) = filling else { return Ok(()) };
-        let Sealed { entry, envelope } = self.seal(filling).await?;
+        let Sealed { entry, envelope } = self.seal(filling, is_last).await?;
         self.entries.push(entry);
         if !self.sends.sent.contains_key(&entry.hash) {
             self.put(entry.hash, envelope).await?;
@@ -341,7 +341,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Hashes and seals a block.
-    async fn seal(&mut self, filling: Filling<'_>) -> Result<Sealed, DomainError> {
+    async fn seal(&mut self, filling: Filling<'_>, is_last: bool) -> Result<Sealed, DomainError> {
         let Filling { envelope, mut claim, .. } = filling;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
@@ -352,11 +352,11 @@ impl<'a> Receiver<'a> {
         let digests = self
             .digests
             .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
-        beside(&mut self.sends, digests.push(plain.clone())).await??;
+        beside(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
         let seal = move || {
             let hash = Hash::of(&plain);
-            let packed = level.map(|_| block::seal(&plain, level)).filter(|e| e.first() != Some(&block::RAW));
+            let packed = level.and_then(|level| block::compressed(&plain, level));
             (hash, packed)
         };
         let (hash, packed) = if len <= IN_LINE_BYTES {
@@ -407,10 +407,10 @@ impl<'a> Receiver<'a> {
             && self.entries.is_empty()
             && let Some(filling) = last
         {
-            let sealed = self.seal(filling).await?;
+            let sealed = self.seal(filling, true).await?;
             return Ok((self.finish_digests().await?, Content::Whole(sealed)));
         }
-        self.send(last).await?;
+        self.send(last, true).await?;
         if self.entries.len() > MAX_ROW_BLOCKS {
             let (blocks, version, entries) = (self.blocks.clone(), self.target.version, self.entries.clone());
             self.sends.calls.push(Box::pin(async move {

@@ -124,9 +124,9 @@ impl Objects {
         algorithm: Option<ChecksumAlgorithm>,
     ) -> Result<Digests, DomainError> {
         let mut bytes = self.read_source(source, range)?;
-        let task = DigestTask::start(&self.blocks, Digesting::new(algorithm));
+        let mut task = DigestTask::start(&self.blocks, Digesting::new(algorithm));
         while let Some(piece) = bytes.next().await {
-            task.push(piece?).await?;
+            task.push(piece?, false).await?;
         }
         task.finish().await
     }

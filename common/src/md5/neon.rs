@@ -1,0 +1,83 @@
+//! MD5 of eight streams in pairs of NEON's registers: while one waits for a result, the other goes on.
+#![expect(unsafe_code, reason = "instructions that not every processor has, and loads by pointer")]
+
+use super::steps::{Blocks, Compress, LANES, ROUNDS, SINES, States, compress};
+use std::arch::aarch64::{
+    uint32x4_t, vaddq_u32, vandq_u32, vdupq_n_u32, veorq_u32, vld1q_u8, vld1q_u32, vorrq_u32,
+    vreinterpretq_u32_u8, vshlq_n_u32, vsriq_n_u32, vst1q_u32, vzipq_u32,
+};
+
+type Register = [uint32x4_t; 2];
+
+/// Those that this processor has.
+pub(super) fn ways() -> Vec<Compress> {
+    if !std::arch::is_aarch64_feature_detected!("neon") {
+        return Vec::new();
+    }
+    // SAFETY: the processor has what the function needs.
+    vec![|states, blocks| unsafe { with_neon(states, blocks) }]
+}
+
+#[target_feature(enable = "neon")]
+fn with_neon(states: &mut States, blocks: &Blocks<'_>) {
+    compress!(states, blocks);
+}
+
+macro_rules! for_both {
+    ($($name:ident: $instruction:ident),*) => {$(
+        #[inline]
+        #[target_feature(enable = "neon")]
+        fn $name(x: Register, y: Register) -> Register {
+            [$instruction(x[0], y[0]), $instruction(x[1], y[1])]
+        }
+    )*};
+}
+for_both!(add: vaddq_u32, and: vandq_u32, or: vorrq_u32, xor: veorq_u32);
+
+#[inline]
+#[target_feature(enable = "neon")]
+fn load(words: &[u32; LANES]) -> Register {
+    // SAFETY: each register holds half of them.
+    unsafe { [vld1q_u32(words.as_ptr()), vld1q_u32(words[4..].as_ptr())] }
+}
+
+#[inline]
+#[target_feature(enable = "neon")]
+fn store(words: &mut [u32; LANES], register: Register) {
+    for (half, register) in words.as_chunks_mut::<4>().0.iter_mut().zip(register) {
+        // SAFETY: as for `load`.
+        unsafe { vst1q_u32(half.as_mut_ptr(), register) }
+    }
+}
+
+#[inline]
+#[target_feature(enable = "neon")]
+fn splat(word: u32) -> Register {
+    [vdupq_n_u32(word); 2]
+}
+
+#[inline]
+#[target_feature(enable = "neon")]
+fn rotate<const LEFT: i32, const RIGHT: i32>(x: Register) -> Register {
+    x.map(|x| vsriq_n_u32::<RIGHT>(vshlq_n_u32::<LEFT>(x), x))
+}
+
+/// The words of each stream's block `n`, the same word of all in one register: four by four, transposed.
+#[inline]
+#[target_feature(enable = "neon")]
+fn words(blocks: &Blocks<'_>, n: usize) -> [Register; 16] {
+    let mut words = [splat(0); 16];
+    for (quarter, four) in words.as_chunks_mut::<4>().0.iter_mut().enumerate() {
+        for half in 0..2 {
+            let of = |lane: usize| blocks[4 * half + lane][n][16 * quarter..][..16].as_ptr();
+            // SAFETY: a register holds these 16 bytes.
+            let row = |lane: usize| vreinterpretq_u32_u8(unsafe { vld1q_u8(of(lane)) });
+            let (even, odd) = (vzipq_u32(row(0), row(2)), vzipq_u32(row(1), row(3)));
+            let (low, high) = (vzipq_u32(even.0, odd.0), vzipq_u32(even.1, odd.1));
+            for (word, register) in four.iter_mut().zip([low.0, low.1, high.0, high.1]) {
+                word[half] = register;
+            }
+        }
+    }
+    words
+}
