@@ -1,10 +1,13 @@
 //! Versions of objects over replicas that lag, against a plain list of what was written.
 
-use crate::domain_support::{bucket, gateway, get, noise, put, read};
+use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read};
 use crate::replicas::Replicas;
+use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::join_all;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
+use hayloft_common::schema::{Lock, Retention, RetentionMode};
 use hayloft_gateway::domain::{
     Bucket, Deletion, DomainError, Gateway, ListRequest, ListStart, ListVersions, Listed, Restore,
     VersionEntry, VersionName, VersionStart,
@@ -16,6 +19,7 @@ use std::time::Duration;
 pub(crate) async fn keep(gateway: &Gateway, bucket: &Bucket, status: VersioningStatus) {
     let document = setting::encode(&Versioning { status, mfa_delete: None }).unwrap();
     gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await.unwrap();
+    gateway.objects.versioning_began(bucket).await.unwrap();
 }
 
 async fn list(gateway: &Gateway, bucket: &Bucket, max: usize) -> Vec<VersionEntry> {
@@ -284,6 +288,54 @@ async fn what_many_do_at_once_fits_together() {
         }
     }
     assert!(whole > 300, "only {whole} times all were told how it ended");
+}
+
+#[tokio::test]
+async fn an_upload_that_began_before_versioning_keeps_what_it_replaces() {
+    for (copies, len) in [(3, 50), (3, 2500), (1, 500)] {
+        let store = Arc::new(Replicas::new(copies, 5));
+        let (gateway, bucket) = (gateway(&store), bucket(1));
+        put(&gateway, &bucket, "k", b"old").await.unwrap();
+        let (at, of) = (gateway.clone(), bucket.clone());
+        let body = futures::stream::once(async move {
+            keep(&at, &of, VersioningStatus::Enabled).await;
+            Ok(Bytes::from(noise(len, 1)))
+        });
+        let done = gateway.objects.put(put_of(&bucket, "k", Some(len as u64)), body.boxed()).await.unwrap();
+        let names: Vec<_> = list(&gateway, &bucket, 10).await.iter().map(|entry| entry.name).collect();
+        assert_eq!(names, [done.version, VersionName::Null]);
+        store.collect();
+        assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), noise(len, 1));
+    }
+}
+
+#[tokio::test]
+async fn nodes_keep_a_version_null_that_no_gateway_expects() {
+    let store = Arc::new(Replicas::new(3, 6));
+    let (unaware, gateway, bucket) = (gateway(&store), gateway(&store), bucket(1));
+    unaware.control.keeps(bucket.id()).await.unwrap();
+    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+    for key in ["deleted", "replaced"] {
+        assert_eq!(put(&unaware, &bucket, key, b"old").await.unwrap().version, VersionName::Null);
+    }
+    let marker = gateway.objects.remove(&bucket, deletion("deleted", None)).await.unwrap().marker.unwrap();
+    let version = put(&gateway, &bucket, "replaced", b"new").await.unwrap().version;
+    let names: Vec<_> = list(&gateway, &bucket, 10).await.iter().map(|entry| entry.name).collect();
+    assert_eq!(names, [marker, VersionName::Null, version, VersionName::Null]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
+    let (gateway, bucket) = (gateway(&Arc::new(Replicas::new(3, 7))), bucket(1));
+    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+    let mut governed = put_of(&bucket, "k", Some(1));
+    let retention =
+        Retention { mode: RetentionMode::Governance, until_ms: Env::real().wall_millis() + 600_000 };
+    Lock { retention: Some(retention), legal_hold: None }.set(&mut governed.headers);
+    let version = gateway.objects.put(governed, body_of(b"x", 1)).await.unwrap().version;
+    let began = tokio::time::Instant::now();
+    gateway.objects.remove(&bucket, Deletion { bypass: true, ..deletion("k", Some(version)) }).await.unwrap();
+    assert_eq!((began.elapsed(), list(&gateway, &bucket, 10).await.len()), (Duration::ZERO, 0));
 }
 
 #[tokio::test]

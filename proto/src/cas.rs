@@ -176,6 +176,11 @@ impl Operation {
         self.proposer.mark(mark);
     }
 
+    /// See [`Proposer::may_repeat`].
+    pub fn may_repeat(&mut self) {
+        self.proposer.may_repeat();
+    }
+
     /// Says how other rows of the same partition are to stand if the condition fails after all: a node may have taken what went along with
     /// an earlier try. Instead of what was said before.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {

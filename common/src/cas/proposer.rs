@@ -163,6 +163,8 @@ pub struct Proposer<V> {
     mark: Option<Mark>,
     /// The condition failed the last time, on a row that has to be written anew.
     keeps: bool,
+    /// See [`Proposer::may_repeat`].
+    repeats: bool,
     /// Ballots that may be promised and were never used.
     unused: Vec<Stamp>,
     above: Stamp,
@@ -191,6 +193,7 @@ impl<V: Stamped> Proposer<V> {
         Self {
             mark: None,
             keeps: false,
+            repeats: false,
             unused: Vec::new(),
             above: tried.first().map_or(Stamp::ZERO, |tried| tried.stamp),
             ballot: Stamp::ZERO,
@@ -210,6 +213,11 @@ impl<V: Stamped> Proposer<V> {
     /// Says which call this is.
     pub fn mark(&mut self, mark: Mark) {
         self.mark = Some(mark);
+    }
+
+    /// Says that it may be done twice: if nobody can tell what became of a try, it goes on as if that had come to nothing.
+    pub fn may_repeat(&mut self) {
+        self.repeats = true;
     }
 
     /// `ballot` as the next try must begin with it. The call's mark says "this is what I wrote", so it may not stand on a row
@@ -404,7 +412,7 @@ impl<V: Stamped> Proposer<V> {
                 Fate::TookEffect => return self.accepting(Accept::Earlier(tried.stamp)),
             }
         }
-        if unknown {
+        if unknown && !(self.repeats && self.is_complete()) {
             // A node that has not answered may know.
             return if self.is_complete() { self.over(End::Unknown) } else { Next::Wait };
         }

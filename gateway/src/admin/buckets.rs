@@ -4,11 +4,11 @@ use super::keys::{paged, permissions};
 use super::{Admin, AdminError, Call};
 use crate::domain::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
-use crate::limits::FAN_OUT;
+use crate::limits::{CONTROL_TOLD, FAN_OUT};
 use crate::s3::xml::encode_setting;
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
-use hayloft_common::schema::setting::{Kind, Refusal, SETTINGS};
+use hayloft_common::schema::setting::{Kind, Refusal, SETTINGS, Setting as _, Versioning};
 use hayloft_common::schema::{self, BucketRow, KeyId, Permissions};
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
@@ -216,7 +216,14 @@ impl Admin {
             }
             value => Some(kind.encode_json(value.to_string().as_bytes()).map_err(refused)?),
         };
-        Ok(self.gateway.control.set_setting(id, kind.number, document).await?)
+        self.gateway.control.set_setting(id, kind.number, document).await?;
+        if kind.number == Versioning::NUMBER {
+            // What is written from the answer on is kept, through whatever gateway.
+            tokio::time::sleep(CONTROL_TOLD).await;
+            let bucket = Bucket { name: id.to_string(), row: self.gateway.control.bucket_row(id).await? };
+            self.gateway.objects.versioning_began(&bucket).await?;
+        }
+        Ok(())
     }
 
     /// Makes a bucket a website that everybody may read, or takes that back.

@@ -7,6 +7,9 @@ use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
 use std::sync::{Arc, OnceLock};
 
+/// The number of a note among the settings: the [`Settings::versioning_period`] in which the bucket was found empty.
+pub(crate) const NO_NULL: u16 = 10_001;
+
 /// The row, and what was found in it.
 #[derive(Debug)]
 pub struct Settings {
@@ -39,6 +42,18 @@ impl Settings {
             Some(VersioningStatus::Enabled) => Keeps::Versions,
             Some(VersioningStatus::Suspended) => Keeps::Null,
         })
+    }
+
+    /// Tells this time that versioning is enabled from all others; `None` if it is not.
+    pub(crate) fn versioning_period(&self) -> Option<Vec<u8>> {
+        let since = self.row.documents.get(&Versioning::NUMBER)?.stamp;
+        let period = || format!("[{},{}]", since.micros, since.writer).into_bytes();
+        matches!(self.keeps(), Ok(Keeps::Versions)).then(period)
+    }
+
+    /// Whether versions are kept, and every object has a row of its own already: none is a version `null` that would need one.
+    pub(crate) fn has_no_null(&self) -> bool {
+        self.row.document(NO_NULL).is_some_and(|noted| self.versioning_period().as_deref() == Some(noted))
     }
 
     /// Refuses to become `next`, where an object lock or snapshots would lose what they rest on.

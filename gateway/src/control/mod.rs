@@ -3,7 +3,7 @@
 mod buckets;
 pub(crate) mod cache;
 mod keys;
-mod known;
+pub(crate) mod known;
 mod names;
 mod quota;
 mod refresh;

@@ -52,6 +52,8 @@ pub(crate) struct NewVersion {
 pub(crate) enum Write {
     /// Whatever is there, above this stamp.
     Plain(Stamp),
+    /// As one more version of a small object, where no version `null` can be in its place.
+    OnTop,
     /// As was promised.
     If(Box<ConditionalWrite>),
 }
@@ -139,7 +141,8 @@ impl Objects {
                 Some(self.blocks.store_sealed(prepared.version.id, &prepared.owner, sealed).await?);
         }
         match write {
-            Write::If(write) => self.commit_if(&mut prepared, *write, &fresh, &others).await?,
+            Write::If(write) => self.commit_if(&mut prepared, *write, Vec::new(), &fresh, &others).await?,
+            Write::OnTop => self.commit_on_top(&mut prepared, &fresh, &others).await?,
             Write::Plain(floor) => {
                 let mut repeats = Repeats::new(&self.rows);
                 while let Err(error) = self.commit_plain(&mut prepared, floor, &fresh, &others).await {
@@ -206,7 +209,7 @@ impl Objects {
                 Put::Done => return Ok(()),
                 Put::Outdated { newest, tried: Some(tried) } => {
                     return match self.rows.carry_on(read, newest, tried).await? {
-                        Some(write) => self.commit_if(prepared, write, fresh, others).await,
+                        Some(write) => self.commit_if(prepared, write, Vec::new(), fresh, others).await,
                         None => Ok(()),
                     };
                 }
@@ -243,14 +246,32 @@ impl Objects {
         self.end_tries(prepared.bucket, prepared.key, tries, prepared.version.id).await
     }
 
+    /// See [`Write::OnTop`].
+    async fn commit_on_top(
+        &self,
+        prepared: &mut Prepared<'_>,
+        fresh: &(impl Fn() -> VersionId + Send + Sync),
+        others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+    ) -> Result<(), DomainError> {
+        let (bucket, key) = (prepared.bucket, prepared.key);
+        let rows = |stamp| {
+            prepared.version.id = VersionId::kept(stamp);
+            prepared.rows(stamp, others(stamp))
+        };
+        let (stamp, write) = self.rows.write_unread(read_object(bucket, key), key, rows).await?;
+        let Some(write) = write else { return Ok(()) };
+        self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
+    }
+
+    /// `tries`: the versions that it was sent as before.
     async fn commit_if(
         &self,
         prepared: &mut Prepared<'_>,
         mut write: ConditionalWrite,
+        mut tries: Vec<(Stamp, VersionId)>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
-        let mut tries: Vec<(Stamp, VersionId)> = Vec::new();
         for _ in 0..MAX_OUTDATED_TRIES {
             let before = prepared.version.id;
             // A version that is kept has a row of its own, which nobody takes for overtaken: it goes on under its id while that has its

@@ -1,5 +1,5 @@
 //! Deleting objects: a tombstone takes the place of the row. 1 R, 2 with a condition; many at once 1 for each index shard, side
-//! by side. Where versions are kept a delete marker is written along with the tombstone, in 2 R.
+//! by side. Where versions are kept a delete marker is written along with the tombstone: 2 R where the object may be a version `null`.
 
 use super::Objects;
 use super::displace::{id_written, is_in_place, kept_row};
@@ -83,10 +83,24 @@ impl Objects {
         keeps: Keeps,
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
-        let Some(mut write) = self.begin_if(bucket, key, condition, keeps).await? else {
-            return Err(DomainError::Internal("a delete marker is written over what is there".into()));
+        let marker = |id: VersionId, stamp| {
+            let state = ObjectState::Live(Box::new(delete_marker(id, self.rows.env.wall_millis())));
+            row_bytes(&kept_row(bucket, key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
         };
+        let read = read_object(bucket, key);
         let mut tries: Vec<(Stamp, VersionId)> = Vec::new();
+        let mut write = if let Some(condition) = condition {
+            self.rows.write_if(read, key, condition).await?
+        } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
+            let rows = |stamp| vec![tombstone(bucket, key, stamp), marker(VersionId::kept(stamp), stamp)];
+            let (stamp, write) = self.rows.write_unread(read, key, rows).await?;
+            let id = VersionId::kept(stamp);
+            let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
+            tries.push((stamp, id));
+            write
+        } else {
+            self.rows.write_over(read, key).await?
+        };
         for _ in 0..MAX_OUTDATED_TRIES {
             if write.ready().await? {
                 return self.marked(bucket, key, &write, &tries).await;
@@ -111,7 +125,6 @@ impl Objects {
                 tries.clear();
             }
             tries.push((stamp, id));
-            let slot = id.slot().unwrap_or(Slot::KEPT_NULL);
             let ended = |slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone);
             let mut rows = vec![tombstone(bucket, key, stamp)];
             if keeps == Keeps::Versions {
@@ -119,8 +132,7 @@ impl Objects {
             }
             let made = tries.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
             write.withdraw(made.map(ended).collect());
-            let state = ObjectState::Live(Box::new(delete_marker(id, self.rows.env.wall_millis())));
-            rows.push(row_bytes(&kept_row(bucket, key, slot, stamp, state)));
+            rows.push(marker(id, stamp));
             if write.write(rows, None).await? {
                 return self.marked(bucket, key, &write, &tries).await;
             }

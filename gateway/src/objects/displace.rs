@@ -3,9 +3,10 @@
 
 use super::Objects;
 use super::row::{object_row, owner, read_object};
-use super::types::ObjectHead;
+use super::types::{ListRequest, ObjectHead};
 use super::version::write_rows;
 use crate::blocks::read::data_of;
+use crate::control::known::NO_NULL;
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::limits::MAX_OUTDATED_TRIES;
@@ -54,6 +55,19 @@ pub(super) fn id_written(write: &ConditionalWrite, tries: &[(Stamp, VersionId)])
 }
 
 impl Objects {
+    /// To be called when all gateways know that a bucket keeps versions. If it is empty then, no write will have a version `null` to
+    /// take care of, and none needs to look for one.
+    pub async fn versioning_began(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
+            return Ok(());
+        };
+        let page = self.list(bucket, ListRequest { max: 1, ..ListRequest::default() }).await?;
+        if page.entries.is_empty() && page.next.is_none() {
+            self.control.set_setting(bucket.id(), NO_NULL, Some(period)).await?;
+        }
+        Ok(())
+    }
+
     /// Ends the versions that other tries of a write made than the one which took effect, as `id`. Not before that is certain: a try that
     /// seemed to have come to nothing may take effect after all.
     pub(super) async fn end_tries(
@@ -74,7 +88,11 @@ impl Objects {
             let ended = |slot: &Slot| kept_row(bucket, key, *slot, stamp, ObjectState::Tombstone);
             Ok(slots.iter().map(ended).collect())
         };
-        self.write_beside(bucket, key, ended).await
+        match self.write_beside(bucket, key, ended).await {
+            // A version that is born locked stays, also if it is one too many: the write is done.
+            Err(DomainError::Locked { .. }) => Ok(()),
+            ended => ended,
+        }
     }
 
     /// Writes rows of versions; what is the object stays it. If `make` refuses to make them for a stamp, nothing is written.

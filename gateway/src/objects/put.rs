@@ -6,7 +6,7 @@
 //! behind the last byte (the condition is looked at meanwhile), 1 if it fails ([`crate::rows::compare_and_set`]).
 
 use super::Objects;
-use super::commit::{Arrived, NewVersion};
+use super::commit::{Arrived, NewVersion, Write};
 use super::row::{check_key, owner};
 use super::types::{PutDone, PutObject};
 use crate::blocks::body::Body;
@@ -57,7 +57,8 @@ impl Objects {
         body: Body,
     ) -> Result<PutDone, DomainError> {
         check_key(&put.key)?;
-        let keeps = self.control.keeps(put.bucket.id()).await?;
+        let settings = self.control.settings(put.bucket.id()).await?;
+        let keeps = settings.keeps()?;
         let announced = put.checks.length;
         // Before the body is asked for, if its length is known.
         let mut _room = match announced {
@@ -71,7 +72,12 @@ impl Objects {
             whole: condition.is_none() && keeps == Keeps::Nothing && self.rows.store.is_one_node(),
             algorithm: put.checks.checksum.as_ref().map(|c| c.algorithm),
         };
-        let condition = self.begin_if(&put.bucket, &put.key, condition, keeps);
+        // Larger objects lose no time by looking at what is there: their blocks travel meanwhile.
+        let is_small = announced.is_some_and(|size| size <= target.inline_max as u64);
+        let goes_on_top = is_small && condition.is_none() && settings.has_no_null();
+        let condition = async {
+            if goes_on_top { Ok(None) } else { self.begin_if(&put.bucket, &put.key, condition, keeps).await }
+        };
         let receive = receive(&self.blocks, &target, &put.checks, body);
         let (write, received) = if judge_first {
             (condition.await?, receive.await?)
@@ -81,6 +87,14 @@ impl Objects {
         if announced.is_none() {
             _room = self.admit_object(&put.bucket, &put.key, received.size).await?;
         }
+        // A body may take hours: if versioning was switched on meanwhile, what it replaces is kept.
+        let settings = self.control.settings(put.bucket.id()).await?;
+        let keeps = if settings.keeps()? == Keeps::Versions { Keeps::Versions } else { keeps };
+        let write = match write {
+            None if goes_on_top && settings.has_no_null() => Write::OnTop,
+            None => self.begin_if(&put.bucket, &put.key, None, keeps).await?.into(),
+            write => write.into(),
+        };
         let new = NewVersion {
             bucket: put.bucket,
             key: put.key,
@@ -94,6 +108,6 @@ impl Objects {
             keeps,
             arrived,
         };
-        self.commit(new, write.into(), || self.new_version_in(keeps), |_| Vec::new()).await
+        self.commit(new, write, || self.new_version_in(keeps), |_| Vec::new()).await
     }
 }

@@ -119,6 +119,7 @@ impl ConditionalWrite {
         let since = self.turn.now();
         let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
         if found == Found::Over(End::Failed) {
+            self.acting = None;
             return Ok(true);
         }
         self.is_done = self.judged(found, since, None).await?;
@@ -147,14 +148,16 @@ impl ConditionalWrite {
 
     /// Waits until it is time to write, with what [`ConditionalWrite::stamp`] says then. True: the write was done before.
     pub(crate) async fn ready(&mut self) -> Result<bool, DomainError> {
-        if self.is_done {
-            return Ok(true);
-        }
-        if self.acting.is_none() {
+        if !self.is_done && self.acting.is_none() {
             self.acting = self.turn.wait().await;
             self.check_known()?;
         }
-        if self.is_prepared { Ok(false) } else { self.prepare().await }
+        let is_done = self.is_done || !self.is_prepared && self.prepare().await?;
+        if is_done {
+            // The caller may go on with another write of the row, which would wait for this one's turn.
+            self.acting = None;
+        }
+        Ok(is_done)
     }
 
     /// Fails if the condition is refuted by what others know.
@@ -339,8 +342,38 @@ impl Rows {
 
     /// Begins a write of the row of the object `key` that depends on what is there, whatever that is. 1 R.
     pub(crate) async fn write_over(&self, read: ReadRow, key: &str) -> Result<ConditionalWrite, DomainError> {
+        self.write_above(read, key, Stamp::ZERO, None).await
+    }
+
+    /// As [`Rows::write_over`], but what `make` gives for a stamp, the object's row first, is tried as a plain write before. That stamp,
+    /// and how to go on unless it is done. 1 R, or 2.
+    pub(crate) async fn write_unread(
+        &self,
+        read: ReadRow,
+        key: &str,
+        make: impl FnOnce(Stamp) -> Vec<RowBytes> + Send,
+    ) -> Result<(Stamp, Option<ConditionalWrite>), DomainError> {
         let turn = self.turns.join(&read);
-        let operation = self.store.conditional(&self.clock, read, Wanted::Anything, Stamp::ZERO, None);
+        let acting = turn.wait().await;
+        let stamp = self.clock.next();
+        let put = self.store.put_rows(place_of(&read.partition_key), stamp, make(stamp)).await?;
+        drop(acting);
+        let Put::Outdated { newest, tried } = put else { return Ok((stamp, None)) };
+        Ok((stamp, Some(self.write_above(read, key, newest, tried).await?)))
+    }
+
+    async fn write_above(
+        &self,
+        read: ReadRow,
+        key: &str,
+        floor: Stamp,
+        tried: Option<Tried>,
+    ) -> Result<ConditionalWrite, DomainError> {
+        let turn = self.turns.join(&read);
+        let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, floor, tried);
+        if self.repeat_overtaken {
+            operation.may_repeat();
+        }
         let mut write = ConditionalWrite::new(operation, None, key, turn);
         write.look().await?;
         Ok(write)

@@ -233,6 +233,10 @@ impl Conditional for ConditionalCalls {
         self.0.withdraw(rows);
     }
 
+    fn may_repeat(&mut self) {
+        self.0.may_repeat();
+    }
+
     fn mark(&mut self, mark: Mark) {
         self.0.mark(mark);
     }

@@ -114,6 +114,9 @@ pub trait Conditional: Send + Sync {
     /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::Mark`].
     fn mark(&mut self, mark: Mark);
 
+    /// See [`hayloft_common::cas::Proposer::may_repeat`].
+    fn may_repeat(&mut self);
+
     /// Finds out what is there. 1 R.
     async fn prepare(&mut self) -> Result<Found, ConditionalError>;
 

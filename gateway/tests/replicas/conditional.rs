@@ -190,6 +190,10 @@ impl Conditional for Operation {
         self.along.withdraw(rows);
     }
 
+    fn may_repeat(&mut self) {
+        self.proposer.may_repeat();
+    }
+
     fn mark(&mut self, mark: Mark) {
         self.mark = Some(mark);
         self.proposer.mark(mark);

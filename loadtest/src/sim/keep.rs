@@ -134,7 +134,8 @@ impl Act<'_> {
         let generation = named.generation;
         let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<VersionName> {
             Box::pin(async move {
-                let put = PutObject { bucket, key, headers: named.headers(), checks: BodyChecks::default() };
+                let checks = BodyChecks { length: Some(len), ..BodyChecks::default() };
+                let put = PutObject { bucket, key, headers: named.headers(), checks };
                 let body = body(&named, 0..named.len, 1);
                 Ok(gateway.objects.put_if(put, condition, false, body).await?.version)
             })

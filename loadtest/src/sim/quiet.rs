@@ -112,7 +112,8 @@ pub(super) async fn put(
     site.call(gateway, move |front| {
         Box::pin(async move {
             let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let put = PutObject { bucket, key: name, headers: Vec::new(), checks: BodyChecks::default() };
+            let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
+            let put = PutObject { bucket, key: name, headers: Vec::new(), checks };
             front.gateway.objects.put_if(put, condition, false, body(len, pause)).await
         })
     })

@@ -3,7 +3,8 @@
 
 use super::clients::{BUCKET, Failure, Site};
 use super::quiet::{self, BLOCK, ONE_WAY};
-use hayloft_gateway::domain::{DomainError, Precondition, PutDone};
+use hayloft_common::schema::setting::{Setting as _, Versioning};
+use hayloft_gateway::domain::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -57,6 +58,44 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
         });
         delete.await.unwrap();
         assert_eq!(round_trips(start.elapsed()), 2, "conditional delete");
+    });
+}
+
+#[test]
+fn versions_cost_no_round_trip() {
+    on_a_cluster(|site| async move {
+        let enable = site.call(0, |front| {
+            Box::pin(async move {
+                let bucket = front.gateway.control.resolve(BUCKET).await?;
+                let enabled = br#"{"Status":"Enabled"}"#.to_vec();
+                front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
+                front.gateway.objects.versioning_began(&bucket).await
+            })
+        });
+        enable.await.unwrap();
+        for _ in 0..3 {
+            let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
+            let version = done.unwrap().version;
+            assert_eq!(round_trips(took), 1, "put");
+            let start = Instant::now();
+            let five = site.call(0, move |front| {
+                Box::pin(async move {
+                    let (objects, bucket) =
+                        (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
+                    objects.open(&bucket, "key", None).await?;
+                    objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
+                    objects.delete(&bucket, "key").await?;
+                    objects.open_version(&bucket, "key", version, None).await?;
+                    objects.list_versions(&bucket, ListVersions { max: 10, ..ListVersions::default() }).await
+                })
+            });
+            five.await.unwrap();
+            assert_eq!(
+                round_trips(start.elapsed()),
+                5,
+                "get, list, delete, get by version, list of versions"
+            );
+        }
     });
 }
 

@@ -78,6 +78,8 @@ impl Along {
             rows.extend(restated(companions.iter().cloned(), ballot, |row| {
                 row.stamp == stamp && (stands || !row.is_live())
             }));
+            // Those others may have had a copy of its row alone. Under the stamp of then, this undoes none of their changes.
+            rows.extend(companions.iter().filter(|row| !stands && row.table == TableId::Object).cloned());
         }
         if what == Accept::Same && was_tried {
             rows.extend(self.withdrawn.iter().map(withdrawn));

@@ -64,6 +64,12 @@ impl Tables {
     ) -> Result<Applied, TablesError> {
         let mut outcomes = Vec::with_capacity(rows.len());
         let (mut referred, mut refused) = (Vec::new(), Vec::new());
+        if mode == WriteMode::Put
+            && let Some(null) = self.admit_marker(overlay, rows)?
+        {
+            let outcomes = vec![RowOutcome::Outdated(null); rows.len()];
+            return Ok(Applied { outcomes, kept: false, referred, refused });
+        }
         for row in rows {
             let done =
                 with_row!(row.table, R => self.apply_row::<R>(overlay, mode.into(), &row.bytes, now_ms));
@@ -132,7 +138,7 @@ impl Tables {
             }
             Some(Old { row: old, is_damaged, .. }) => {
                 if let (How::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
-                    && ours > theirs
+                    && (ours > theirs || old.brought_by().is_none() && new.displaces(old))
                 {
                     return Ok((Done { outcome: RowOutcome::Outdated(ours), live: None }, partition_key));
                 }

@@ -135,6 +135,29 @@ impl Tables {
         Ok(object.map(|object| object.sort_key()))
     }
 
+    /// If a plain write is of an object's tombstone and its delete marker, notes that the marker goes along, as an accept does. Or gives
+    /// the stamp of a version `null` that is in the way: the writer has to keep that first.
+    pub(super) fn admit_marker(
+        self,
+        overlay: &mut Overlay<'_>,
+        rows: &[RowBytes],
+    ) -> Result<Option<Stamp>, TablesError> {
+        let [_, RowBytes { table: TableId::Object, bytes }] = rows else { return Ok(None) };
+        let marker = codec::decode::<ObjectRow>(bytes).map_err(RowError::from)?;
+        let Some(object) = marker.brought_by() else { return Ok(None) };
+        let key = self.key(&marker.partition_key(), &object);
+        if let Some(head) = stored::load_old::<ObjectRow>(overlay, key.as_bytes())?
+            && marker.displaces(&head.row)
+        {
+            return Ok(Some(head.row.stamp));
+        }
+        let key = promise_key(TableId::Object, key.as_bytes());
+        let mut acceptor = load(overlay, &key)?;
+        acceptor.note_along(marker.stamp, vec![marker.sort_key()]);
+        save(overlay, key, &acceptor);
+        Ok(None)
+    }
+
     /// A proposer will not use these ballots.
     pub fn release(&self, overlay: &mut Overlay<'_>, ask: &ReleasePromises) -> Result<(), TablesError> {
         let row_key = self.key(&ask.row.partition_key, &ask.row.sort_key);

@@ -108,6 +108,11 @@ pub trait React: Row {
         None
     }
 
+    /// Whether a plain write of this row would end what has to be kept, if `head` is in its place or that of [`React::brought_by`].
+    fn displaces(&self, _head: &Self) -> bool {
+        false
+    }
+
     /// Refuses what a client's write would make of this row, at that time of the cluster. `read` gives other rows of the same
     /// partition key as they will be.
     fn check_change(&self, _new: &Self, _now_ms: u64, _read: &Others<'_, Self>) -> Result<(), TablesError> {
@@ -140,6 +145,10 @@ impl React for ObjectRow {
 
     fn brought_by(&self) -> Option<Vec<u8>> {
         (!self.is_current()).then(|| Self::current_key(&self.key))
+    }
+
+    fn displaces(&self, head: &Self) -> bool {
+        self.live().is_some_and(|version| version.id.is_name()) && head.is_live() && !head.is_kept_apart()
     }
 
     fn check_change(&self, new: &Self, now_ms: u64, read: &Others<'_, Self>) -> Result<(), TablesError> {

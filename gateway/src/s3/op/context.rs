@@ -4,7 +4,7 @@ use crate::auth::AuthError;
 use crate::domain::{Bucket, DomainError, Gateway, Keeps, ObjectHead, Room, Standing, VersionName};
 use crate::front::RequestFacts;
 use crate::http::body::ResponseBody;
-use crate::limits::{CONTROL_REFRESH, IN_LINE_BYTES};
+use crate::limits::{CONTROL_TOLD, IN_LINE_BYTES};
 use crate::s3::answer::Running;
 use crate::s3::error::{Code, DELETE_MARKER, S3Error, S3Result, VERSION_ID};
 use crate::s3::headers::acl_of;
@@ -182,7 +182,7 @@ pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result
 
 /// Answers when other gateways have heard of a setting, for those on which what is written rests.
 pub(super) async fn told(response: S3Response) -> S3Result<S3Response> {
-    tokio::time::sleep(CONTROL_REFRESH + CONTROL_REFRESH / 4).await;
+    tokio::time::sleep(CONTROL_TOLD).await;
     Ok(response)
 }
 

@@ -73,7 +73,7 @@ pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket) -> S3Result<()> 
     for (number, document) in documents {
         cx.gateway.control.set_setting(bucket.id(), number, Some(document)).await?;
     }
-    Ok(())
+    Ok(cx.gateway.objects.versioning_began(bucket).await?)
 }
 
 async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectLock>> {

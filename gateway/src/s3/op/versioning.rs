@@ -13,5 +13,8 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
 
 /// What is written from the answer on is kept, through whatever gateway.
 pub(in crate::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    told(setting::put::<Versioning>(cx, bucket).await?).await
+    let gateway = cx.gateway.clone();
+    let response = told(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;
+    gateway.objects.versioning_began(&bucket).await?;
+    Ok(response)
 }
