@@ -1,4 +1,4 @@
-//! What the engine gives back of removed and overwritten data, and how long writes wait meanwhile. But for the first, these
+//! What the engine gives back of removed and overwritten data, and how long writes wait meanwhile. But for the first two, these
 //! are measurements, not checks. Run them alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
 
@@ -61,6 +61,29 @@ fn journals_go_though_nothing_is_left_of_what_they_hold() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(journals() <= 256 << 20, "{} bytes", journals());
+}
+
+fn bytes_of_files(dir: &std::path::Path) -> u64 {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    entries
+        .map(
+            |path| if path.is_dir() { bytes_of_files(&path) } else { path.metadata().map_or(0, |m| m.len()) },
+        )
+        .sum()
+}
+
+/// Else they would stay until much more is written, and be deleted under the engine's lock.
+#[test]
+fn the_files_that_a_compaction_replaces_are_gone_when_it_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(&dir);
+    let taken = || bytes_of_files(&dir.path().join("keyspaces"));
+    commit(&engine, 2000, |batch, n| batch.put(ROWS, n.to_be_bytes().to_vec(), value(n, 1000)));
+    engine.compact(ROWS).unwrap();
+    assert!(taken() > 2_000_000);
+    commit(&engine, 2000, |batch, n| batch.delete(ROWS, n.to_be_bytes().to_vec()));
+    engine.compact(ROWS).unwrap();
+    assert!(taken() < 1_000_000, "{} bytes", taken());
 }
 
 #[expect(clippy::disallowed_methods, reason = "a measurement")]
@@ -150,11 +173,15 @@ fn writes_while_a_million_removed_rows_are_compacted() {
     // What was written without syncs reaches the disk: a node has none of it.
     rustix::fs::sync();
     let before = of(&engine, ROWS);
+    let began = now();
     let compact = waits(&engine, || {
         engine.compact(ROWS).unwrap();
         engine.compact(Space::Detail).unwrap();
     });
-    println!("commits beside removals: {remove:?}; beside compaction: {compact:?}");
+    println!(
+        "commits beside removals: {remove:?}; beside compaction: {compact:?}, for {:?}",
+        began.elapsed()
+    );
     println!("removals, bytes: {before:?}, then {:?}", of(&engine, ROWS));
 }
 
@@ -163,13 +190,18 @@ fn writes_while_a_million_removed_rows_are_compacted() {
 fn space_of_data_that_were_overwritten_three_times() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(&dir);
-    let (count, len) = (100_000, 8000);
+    let count = std::env::var("HAYLOFT_OVERWRITTEN").map_or(100_000, |count| count.parse().unwrap());
+    let len = 8000;
     for round in 0..4 {
+        // A node does so whenever a sixth is dead.
+        if round > 1 {
+            engine.compact(Space::Detail).unwrap();
+        }
         commit(&engine, count, |batch, n| {
             batch.put(Space::Detail, n.to_be_bytes().to_vec(), value(n * 4 + round, len));
         });
     }
-    let ratio = || of(&engine, Space::Detail).1 as f64 / (count * len as u64) as f64;
+    let ratio = || bytes_of_files(dir.path()) as f64 / (count * len as u64) as f64;
     let before = ratio();
     let pauses = waits(&engine, || engine.compact(Space::Detail).unwrap());
     println!("space for each byte: {before:.2}, compacted {:.2}; commits beside it: {pauses:?}", ratio());

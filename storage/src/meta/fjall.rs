@@ -167,7 +167,9 @@ impl FjallEngine {
             }
             let options = || {
                 let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
-                let blobs = KvSeparationOptions::default().separation_threshold(BLOB_MIN);
+                let blobs = KvSeparationOptions::default()
+                    .separation_threshold(BLOB_MIN)
+                    .file_target_size(4 * upkeep::FILE_BYTES);
                 options.with_kv_separation((space == Space::Detail).then_some(blobs))
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);
@@ -276,14 +278,19 @@ impl Engine for FjallEngine {
     }
 
     fn compact(&self, space: Space) -> Result<(), MetaError> {
-        upkeep::compact(self.space(space))
+        // The engine looks for such states whenever it begins to write a buffer out, of any keyspace.
+        let move_on = || {
+            self.commit(upkeep::marks(&[Space::Node]), false)?;
+            upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
+        };
+        upkeep::compact(&self.db, self.space(space), move_on)
     }
 
     fn release_journals(&self) -> Result<(), MetaError> {
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());
         }
-        self.commit(upkeep::marks(), false)?;
+        self.commit(upkeep::marks(&Space::ALL), false)?;
         upkeep::write_out(&self.spaces)
     }
 

@@ -2,7 +2,7 @@
 
 use super::error::engine_error;
 use crate::meta::{Batch, MetaError, Space};
-use fjall::{AbstractTree as _, Keyspace};
+use fjall::{AbstractTree as _, Database, Keyspace};
 use std::time::Duration;
 
 /// A key that nothing is stored at, in any keyspace.
@@ -16,15 +16,21 @@ const MAX_ROUNDS: u32 = 20;
 const LET_BE: u64 = 8;
 /// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
 const FEW_TABLES: usize = 4;
+/// The engine syncs the last file of a compaction under a lock that all reads and writes need, and a sync of the journal waits for any
+/// file that the disk is taking. So files are short, as long as they don't get too many.
+pub(super) const FILE_BYTES: u64 = 4 << 20;
+const MOST_TABLES: u64 = 1024;
+/// How often readers of the state before a compaction are waited for.
+const MOVES_ON: u32 = 5;
 
-/// Removals in all keyspaces, of what is not there.
+/// Removals of what is not there.
 ///
 /// fjall keeps a journal until each keyspace that it touches has a table with a write at least as new. Where everything was
 /// removed again, compaction leaves no such table: journals would be kept, and read at each start, until something is written.
-pub(super) fn marks() -> Batch {
+pub(super) fn marks(spaces: &[Space]) -> Batch {
     let mut batch = Batch::new();
-    for space in Space::ALL {
-        batch.delete(space, NOTHING);
+    for space in spaces {
+        batch.delete(*space, NOTHING);
     }
     batch
 }
@@ -37,8 +43,13 @@ pub(super) fn write_out(spaces: &[Keyspace]) -> Result<(), MetaError> {
     Ok(())
 }
 
-/// Gives back the space of what was removed and overwritten in a keyspace.
-pub(super) fn compact(keyspace: &Keyspace) -> Result<(), MetaError> {
+/// Gives back the space of what was removed and overwritten in a keyspace. `move_on` has the engine let go of the states that nobody
+/// reads any more.
+pub(super) fn compact(
+    db: &Database,
+    keyspace: &Keyspace,
+    move_on: impl Fn() -> Result<(), MetaError>,
+) -> Result<(), MetaError> {
     // Removals that are only in memory would outlive a compaction of the tables.
     write_out(std::slice::from_ref(keyspace))?;
     wait(|| keyspace.sealed_memtable_count() == 0);
@@ -48,7 +59,18 @@ pub(super) fn compact(keyspace: &Keyspace) -> Result<(), MetaError> {
         // The engine deletes files with the last version that has them, under a lock that all reads and writes need. This one
         // goes later, without the lock: deleting hundreds of megabytes takes as many milliseconds.
         let version = keyspace.tree.current_version();
-        keyspace.major_compact().map_err(|e| engine_error("a compaction", e))?;
+        let snapshots = &db.supervisor.snapshot_tracker;
+        let table_bytes = (keyspace.disk_space() / MOST_TABLES).max(FILE_BYTES);
+        let compacted = keyspace.tree.major_compact(table_bytes, snapshots.get_seqno_safe_to_gc());
+        compacted.map_err(|e| engine_error("a compaction", e.into()))?;
+        let ended = snapshots.get();
+        for _ in 0..MOVES_ON {
+            move_on()?;
+            if snapshots.get_seqno_safe_to_gc() >= ended {
+                break;
+            }
+            std::thread::sleep(10 * LOOK);
+        }
         drop(version);
         // Which values are dead shows only when their removals are met.
         let dead = keyspace.fragmented_blob_bytes();
