@@ -7,6 +7,7 @@
 use super::clients::{BUCKET, Failure};
 use super::knobs::rng;
 use super::liveness;
+use super::options::Bug;
 use super::world::{Front, World};
 use crate::check::{CausalRead, CausalWrite, Ended, causal, missed};
 use bytes::Bytes;
@@ -28,6 +29,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const WAKES_WITHIN: Duration = Duration::from_secs(5);
 /// At rest a follower must have everything within this.
 const CATCHES_UP_WITHIN: Duration = Duration::from_mins(2);
+/// When [`Bug::WrittenTwice`] writes again.
+const HEDGE: Duration = Duration::from_millis(500);
 const PARTITION_KEYS: [&str; 3] = ["", "p", "q"];
 const SORT_KEYS: [&str; 4] = ["", "a", "b", "ba"];
 
@@ -168,9 +171,18 @@ impl Items {
             inserts.push(insert_of(&partition_key, &sort_key, seen, value));
         }
         let (bucket, operation) = (self.bucket, if deletes { "k2v delete" } else { "k2v insert" });
+        let hedges = self.world.bug == Some(Bug::WrittenTwice);
         let result = self
             .request(operation, gateway, Duration::ZERO, move |front| {
-                Box::pin(async move { front.k2v.insert(bucket, inserts).await })
+                Box::pin(async move {
+                    if hedges
+                        && let Ok(done) =
+                            tokio::time::timeout(HEDGE, front.k2v.insert(bucket, inserts.clone())).await
+                    {
+                        return done;
+                    }
+                    front.k2v.insert(bucket, inserts).await
+                })
             })
             .await;
         let ended = match &result {

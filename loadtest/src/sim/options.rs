@@ -23,6 +23,10 @@ pub enum Bug {
     TriesStay,
     /// Storage nodes don't tell which versions changed along with an object.
     ChangesUnseen,
+    /// Storage nodes don't check that a row and its detail belong together.
+    TornReads,
+    /// A K2V write that a slow node holds up is made a second time.
+    WrittenTwice,
 }
 
 /// What clients do.
@@ -54,9 +58,12 @@ impl Bug {
         match self {
             Self::AcceptWithoutCheck | Self::PromiseNotDurable | Self::NoWriteBack => Workload::Conditional,
             Self::UnheldLocks | Self::TriesStay | Self::ChangesUnseen => Workload::Versions,
-            Self::NoFsync | Self::Dangerous | Self::EarlyBlockDeletion | Self::DroppedEpochCheck => {
-                Workload::Objects
-            }
+            Self::NoFsync
+            | Self::Dangerous
+            | Self::EarlyBlockDeletion
+            | Self::DroppedEpochCheck
+            | Self::TornReads
+            | Self::WrittenTwice => Workload::Objects,
         }
     }
 }

@@ -5,7 +5,7 @@ use super::contend::Contest;
 use super::faults::ledger::Ledger;
 use super::knobs::Knobs;
 use super::log::{FAULT, Log};
-use super::options::Options;
+use super::options::{Bug, Options};
 use super::report::Report;
 use super::world::{Front, World};
 use super::{contend, faults, k2v, keep, operator, settle, workload};
@@ -48,7 +48,7 @@ pub(super) async fn whole(options: &Options) -> Report {
     let site = Site::new(world.clone());
     let contest = Contest::default();
     match set_up(&world).await {
-        Ok(()) => rounds(&site, &contest, options.k2v).await,
+        Ok(()) => rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice)).await,
         Err(error) => world.fault(format!("set-up failed: {error:#}")),
     }
     let (writes, bytes, digest) = world.network.digest();
@@ -107,6 +107,10 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
         let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
         let document = setting::encode(&versioning).map_err(|e| DomainError::Internal(e.to_string()))?;
         front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
+        // The others are as buckets that had objects before.
+        if !world.seed().is_multiple_of(4) {
+            front.gateway.objects.versioning_began(&bucket).await?;
+        }
     }
     Ok(())
 }

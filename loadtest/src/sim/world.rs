@@ -104,7 +104,7 @@ pub(super) struct World {
     /// Seams of the tester, who never crashes.
     pub(super) tester: Env,
     seed: u64,
-    bug: Option<Bug>,
+    pub(super) bug: Option<Bug>,
     state: Arc<Mutex<State>>,
 }
 
@@ -440,6 +440,7 @@ impl World {
                 accept_without_check: self.bug == Some(Bug::AcceptWithoutCheck),
                 promises_not_durable: self.bug == Some(Bug::PromiseNotDurable),
                 forget_notes: false,
+                trust_details: self.bug == Some(Bug::TornReads),
                 ignore_locks: self.bug == Some(Bug::UnheldLocks),
                 ignore_changes: self.bug == Some(Bug::ChangesUnseen),
             },

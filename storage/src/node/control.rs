@@ -45,6 +45,8 @@ pub struct Sabotage {
     pub ignore_changes: bool,
     /// Pass over the notes beside blocks when the node starts.
     pub forget_notes: bool,
+    /// Answer with a row and whatever detail lies beside it.
+    pub trust_details: bool,
 }
 
 impl Control {

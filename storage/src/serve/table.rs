@@ -4,7 +4,7 @@ use super::repair_row::is_damaged;
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
 use crate::node::Rows;
-use crate::tables::with_row;
+use crate::tables::{Tables, with_row};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::Row as _;
@@ -46,9 +46,15 @@ impl Service {
         self.node.control.check_place(&Hash::of(&request.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
         let asked = request.clone();
-        let row = self.node.rows.read_inline(move |rows| {
-            tables.read_row(&*rows.engine.snapshot(), &asked).map_err(RpcError::from)
-        });
+        let read = if self.node.control.sabotage.trust_details {
+            Tables::read_row_unchecked
+        } else {
+            Tables::read_row
+        };
+        let row = self
+            .node
+            .rows
+            .read_inline(move |rows| read(&tables, &*rows.engine.snapshot(), &asked).map_err(RpcError::from));
         let row = row.await;
         if is_damaged(&row) {
             self.repair_row(request);

@@ -4,7 +4,7 @@ use super::stored::{self, Stored};
 use super::{Tables, TablesError, counters, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use hayloft_common::codec;
-use hayloft_common::schema::{Row, TableId};
+use hayloft_common::schema::{ObjectRow, Row, TableId};
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
 use serde_bytes::ByteBuf;
 
@@ -19,6 +19,17 @@ impl Tables {
             let found = stored::load::<R>(view, key.as_bytes())?;
             Ok(found.map(|(row, _)| codec::encode(&row)))
         })
+    }
+
+    /// As [`Tables::read_row`], whichever row the detail belongs to: wrong, for the simulator to find.
+    pub fn read_row_unchecked(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&ask.partition_key, &ask.sort_key);
+        let found = self.read_short(view, ask)?.zip(view.get(Space::Detail, &key.detail(ask.table))?);
+        let joined = found.and_then(|(short, detail)| {
+            let mut row = codec::decode::<ObjectRow>(&short).ok()?;
+            row.attach(&detail).ok().map(|()| codec::encode(&row))
+        });
+        joined.map_or_else(|| self.read_row(view, ask), |row| Ok(Some(row)))
     }
 
     /// As [`Tables::read_row`], decoded.
