@@ -551,6 +551,13 @@ pub fn first_asked(cluster: &Cluster, place: Hash) -> Option<NodeId> {
     candidates(cluster, &cluster.layout(), place)?.pop()
 }
 
+/// The node that [`any_other`] asks first.
+pub fn first_other(cluster: &Cluster, place: Hash) -> Option<NodeId> {
+    candidates(cluster, &cluster.layout(), place)?
+        .into_iter()
+        .rfind(|node| *node != cluster.pool().local_id())
+}
+
 /// Nodes that may hold a copy, nearest last: the read set, then what other sets a layout change adds. `None` while
 /// there is no layout.
 fn candidates(cluster: &Cluster, layout: &ActiveLayout, place: Hash) -> Option<Vec<NodeId>> {

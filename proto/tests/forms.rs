@@ -56,6 +56,7 @@ fn messages_and_replies_keep_their_form() {
         operate::RetryBlocks,
         operate::TakeSnapshot,
         operate::ReadFindings,
+        sync::ReadAhead,
         sync::ReadTotals,
         sync::ReadLeaves,
         sync::SyncRows,

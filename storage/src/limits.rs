@@ -6,13 +6,16 @@ use hayloft_common::limits::MAX_BLOCK_SIZE;
 /// Longest envelope a block store accepts, in bytes: an incompressible block of the largest size.
 pub const MAX_STORED_BLOCK: usize = MAX_BLOCK_SIZE + block::OVERHEAD;
 /// Envelopes shorter than this are packed into segments, by default; longer ones get a file each.
-pub const DEFAULT_PACK_BELOW: usize = 256 << 10;
+pub const DEFAULT_PACK_BELOW: usize = 4 << 20;
+/// Packed blocks from this length on are worth calls of their own to the kernel: they are not copied together with others, leave the
+/// page cache unless they will be read, and give their space back when they are deleted.
+pub const LONG_RECORD: usize = 256 << 10;
 /// A segment takes no more records once it is this long, by default.
 pub const DEFAULT_SEGMENT_SIZE: u64 = 256 << 20;
 /// Largest segment size that may be configured: offsets in a segment are 32 bits.
 pub const MAX_SEGMENT_SIZE: u64 = 2 << 30;
 /// Records are written (and synced) together up to this many bytes.
-pub const MAX_PACK_BATCH: usize = 8 << 20;
+pub const MAX_PACK_BATCH: usize = 32 << 20;
 /// A disk with less free space than this takes no new blocks, by default.
 pub const DEFAULT_DISK_RESERVE: u64 = 1 << 30;
 /// Bytes of blocks that a node is passing on to others at a time; it takes on no more.

@@ -19,6 +19,9 @@ async fn work(store: &BlockStore, index: &MemoryIndex, live: &mut BTreeMap<Hash,
             index.insert(hash, location);
             live.insert(hash, (seed, len));
         }
+        // Twice: room is made when nothing was put since the last time.
+        store.make_room();
+        store.make_room();
         let oldest = live.iter().min_by_key(|(_, (seed, _))| *seed).map(|(hash, _)| *hash);
         if let Some(hash) = oldest.filter(|_| seed % 2 == 0) {
             live.remove(&hash);
@@ -47,8 +50,9 @@ async fn check(store: &BlockStore, index: &MemoryIndex, live: &BTreeMap<Hash, (u
 }
 
 /// Crashes after `step` operations, then in each of some further `rounds`.
-async fn crash_at(step: u64, seed: u64, rounds: u64) -> bool {
+async fn crash_at(step: u64, seed: u64, rounds: u64, is_slow: bool) -> bool {
     let (disk, index, mut live) = (MemoryDisk::new("a"), MemoryIndex::default(), BTreeMap::new());
+    disk.want_room(is_slow);
     disk.crash_after(step);
     if let Ok(store) = try_open(vec![memory(&disk)], &index) {
         work(&store, &index, &mut live, 0).await;
@@ -74,20 +78,22 @@ async fn crash_at(step: u64, seed: u64, rounds: u64) -> bool {
 #[tokio::test]
 async fn no_acknowledged_block_is_lost_at_any_step() {
     // The first hundreds of steps create the directories of the disk: not each of them, here.
-    let mut step = 0;
-    while crash_at(step, step * 31, 0).await {
-        step += if step < 500 { 13 } else { 1 };
+    for is_slow in [false, true] {
+        let mut step = 0;
+        while crash_at(step, step * 31, 0, is_slow).await {
+            step += if step < 500 { 13 } else { 1 };
+        }
+        assert!(step > 600, "the workload takes {step} steps");
     }
-    assert!(step > 600, "the workload takes {step} steps");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    fn nor_by_any_way_the_rest_is_torn(step in 0_u64..1100, seed: u32) {
+    fn nor_by_any_way_the_rest_is_torn(step in 0_u64..1100, seed: u32, is_slow: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        runtime.block_on(crash_at(step, u64::from(seed), 3));
+        runtime.block_on(crash_at(step, u64::from(seed), 3, is_slow));
     }
 }
 

@@ -43,12 +43,12 @@ fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
         let cluster = TestCluster::start(Settings::default()).await;
         // The client is the first node, and nearest to itself.
         let relay =
-            Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(LateCalls::new(1 << 20)));
-        put_blocks(&relay, 5, 300_000).await;
+            Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(LateCalls::new(16 << 20)));
+        put_blocks(&relay, 2, 4 << 20).await;
         cluster
-            .until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 5)
+            .until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 2)
             .await;
         let cached: Vec<u64> = cluster.machines.iter().map(|machine| machine.disk.cached_files()).collect();
-        assert_eq!(cached, [5, 0, 0]);
+        assert_eq!(cached, [2, 0, 0]);
     });
 }

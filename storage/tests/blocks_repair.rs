@@ -2,11 +2,13 @@
 use crate::blocks_support::block;
 use crate::blocks_support::cluster::*;
 use hayloft_common::hash::Hash;
+use hayloft_storage::blocks::format::segment_path;
 use hayloft_storage::blocks::{BlockIndex, DiskConfig, DiskId, MemoryIndex, Place};
+use hayloft_storage::commit::Job;
 use hayloft_storage::data_disks::{self, EngineIndex};
-use hayloft_storage::disk::{Disk, MemoryDisk};
+use hayloft_storage::disk::{Access, Disk, MemoryDisk};
 use hayloft_storage::meta::{Engine, Space};
-use hayloft_storage::node::Node;
+use hayloft_storage::node::{Node, index_entry};
 use hayloft_storage::workers::{compact, scrub};
 use std::sync::Arc;
 
@@ -53,6 +55,36 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
+    let machines = [Machine::new(memory(&disks(&["a"]))), Machine::new(memory(&disks(&["b"])))];
+    let running = start_all(&machines).await;
+    let (node, source) = (&running[0].node, &running[1].node);
+    let mut hashes = Vec::new();
+    for seed in 0..300 {
+        let (hash, envelope) = block(seed, 300);
+        let location = source.blocks.store.put(hash, envelope).await.unwrap();
+        source.rows.engine.commit(index_entry(hash, &location), true).unwrap();
+        hashes.push(hash);
+    }
+    for node in [source, node] {
+        let references = Job::references(hashes.iter().map(|hash| reference(*hash, false)).collect());
+        node.rows.plane().unwrap().commit.submit(references).await.unwrap();
+    }
+    running[0].background.check_blocks(&hashes).await.unwrap();
+    until_has_all(node, &hashes).await;
+    let mut came = Vec::new();
+    for hash in hashes {
+        let place = async |node: &Arc<Node>| match node.blocks.locate(hash).await.unwrap().unwrap().place {
+            Place::Packed { segment, offset } => (segment, offset),
+            Place::Plain => panic!("{hash} is not packed"),
+        };
+        came.push((place(node).await, place(source).await.0));
+    }
+    came.sort_unstable();
+    assert!(came.iter().rev().is_sorted_by_key(|(_, segment)| segment), "{came:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unmounted_disk_is_left_alone_and_its_blocks_go_to_the_other_one() {
     let own = disks(&["a0", "a1"]);
     let machines = [Machine::new(memory(&own)), Machine::new(memory(&disks(&["b"])))];
@@ -86,14 +118,22 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
         let Place::Packed { offset, .. } = place else { panic!("{hash} is not packed") };
         assert!(own[0].flip_bit(&segment, 8 * (u64::from(offset) + byte)));
     }
+    // Of one in another segment zeros are left.
+    let place = node.blocks.locate(hashes[29]).await.unwrap().unwrap().place;
+    let Place::Packed { segment, offset } = place else { panic!("it is not packed") };
+    let file = own[0].open(&segment_path(segment), Access::Write).unwrap();
+    file.write_at(&[0; 384], offset.into()).unwrap();
+    // A node begins a round by itself, which may be past the damage.
     let background = &running[0].background;
+    scrub::cancel(background).await.unwrap();
     scrub::start(background).await.unwrap();
     until("the scrub has ended", async || {
-        scrub::variables(background).await.unwrap()["scrub-last-ended"] != "never"
+        let scrub = scrub::variables(background).await.unwrap();
+        scrub["scrub-began"] == "never" && scrub["scrub-bad-copies"] != "0"
     })
     .await;
     until_has_all(node, &hashes).await;
-    assert_eq!(scrub::variables(background).await.unwrap()["scrub-bad-copies"], "3");
+    assert_eq!(scrub::variables(background).await.unwrap()["scrub-bad-copies"], "4");
     assert!(node.blocks.store.get(&block(1000, 5000).0, &stray).await.unwrap_err().is_lost_copy());
 }
 

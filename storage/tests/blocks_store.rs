@@ -425,3 +425,60 @@ async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
     assert_eq!((get(&store, &found, &hash).await, damaged), (block(1, 100).1, 0));
     assert!(matches!(open_as(IDENTITY), Err(OpenError::ForeignNode { .. })));
 }
+
+#[tokio::test]
+async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_whole() {
+    use std::os::unix::fs::MetadataExt as _;
+    let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
+    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
+    let store =
+        open_store(vec![DiskConfig::path(dir.path())], IDENTITY, config, Env::real(), &index).unwrap();
+    let lens = [100, 1 << 20, (256 << 10) - 1, 300_001, 5, (512 << 10) - 65, 1 << 20];
+    let puts = lens.iter().zip(0..).map(|(len, seed)| put(&store, &index, seed, *len));
+    let hashes = futures::future::join_all(puts).await;
+    let taken = || dir.path().join("segments/00000001.seg").metadata().unwrap().blocks() * 512;
+    let before = taken();
+    for hash in hashes.iter().skip(1).step_by(2) {
+        let location = index.get(hash).unwrap();
+        store.delete(hash, &location).await.unwrap();
+        assert!(!store.is_present(hash, &location).unwrap());
+    }
+    assert!(before - taken() > 1_800_000, "{before} bytes, then {}", taken());
+    // Nothing goes at a place where another block lies.
+    store.delete(&hashes[1], &index.get(&hashes[6]).unwrap()).await.unwrap();
+    let (found, damaged) = rebuild(&store);
+    assert_eq!(damaged, 0);
+    for (n, hash) in hashes.iter().enumerate() {
+        assert_eq!(found.get(hash).is_some(), n % 2 == 0);
+        if let Some(location) = found.get(hash) {
+            assert!(store.is_present(hash, &location).unwrap());
+            assert_eq!(get(&store, &found, hash).await, block(n as u64, lens[n]).1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn room_made_ahead_reaches_into_the_next_segment_and_goes_at_a_stop() {
+    let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
+    disk.want_room(true);
+    let store = open(&[&disk], &index);
+    let has_spare = || disk.exists("tmp/segment").unwrap();
+    let mut spares = Vec::new();
+    for seed in 0..8 {
+        put(&store, &index, seed, 900).await;
+        store.make_room();
+        store.make_room();
+        spares.push(has_spare());
+    }
+    assert_eq!(spares, [false, true, true, false, false, true, true, false]);
+    for seed in 8..10 {
+        put(&store, &index, seed, 900).await;
+    }
+    store.make_room();
+    store.make_room();
+    assert!(has_spare());
+    store.close();
+    assert!(!has_spare());
+    let (found, damaged) = rebuild(&store);
+    assert_eq!((found.entries(), damaged), (index.entries(), 0));
+}

@@ -338,6 +338,7 @@ fn blocks(random: &mut StdRng) -> BlockConfig {
     let usual = BlockConfig::default();
     BlockConfig {
         pack_below: pick(random, &[0, 8 << 10, 256 << 10]),
+        punch_from: 4 << 10,
         segment_size: pick(random, &[4 << 10, 256 << 10, 256 << 20]),
         disk_reserve: 1 << 20,
         reads_per_disk: pick(random, &[1, usual.reads_per_disk]),

@@ -89,6 +89,36 @@ pub struct HaveBlocksReply {
     pub have: Vec<bool>,
 }
 
+/// A place among a node's packed blocks. They are gone through disk by disk, the newest segment first, each from its beginning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskPosition {
+    pub disk: u32,
+    pub segment: u32,
+    pub offset: u64,
+}
+
+impl DiskPosition {
+    /// Before all blocks of this disk, and of those with higher numbers.
+    pub fn before(disk: u32) -> Self {
+        Self { disk, segment: u32::MAX, offset: 0 }
+    }
+}
+
+/// Has the node read the next stretch of its disks into memory, for who is about to fetch many blocks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadAhead {
+    pub from: DiskPosition,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadAheadReply {
+    pub blocks: Vec<Hash>,
+    /// How much was read for them.
+    pub bytes: u64,
+    /// Behind them, on the same disk; `None`: there were no more.
+    pub next: Option<DiskPosition>,
+}
+
 /// Merges tombstones (encoded rows of one table and partition), durably, and says which of them is exactly what is
 /// stored then. At most [`MAX_TOMBSTONES`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,3 +222,4 @@ message!(WorkDone => (), 66, Small, epoch: true);
 message!(AreQueued => AreQueuedReply, 67, Small, epoch: true);
 message!(ReadHeads => ReadHeadsReply, 68, Small, epoch: true);
 message!(ReadRenewals => ReadRenewalsReply, 69, Small, epoch: true);
+message!(ReadAhead => ReadAheadReply, 70, Bulk, epoch: false);

@@ -48,6 +48,8 @@ pub enum Purpose {
 pub struct BlockConfig {
     /// Envelopes shorter than this are packed.
     pub pack_below: usize,
+    /// Packed envelopes from this length on leave a hole when they are deleted; shorter ones wait for compaction.
+    pub punch_from: usize,
     /// A segment takes no more records once it is this long.
     pub segment_size: u64,
     /// Off: nothing is synced; a crash may lose acknowledged blocks.
@@ -68,6 +70,7 @@ impl Default for BlockConfig {
     fn default() -> Self {
         Self {
             pack_below: limits::DEFAULT_PACK_BELOW,
+            punch_from: limits::LONG_RECORD,
             segment_size: limits::DEFAULT_SEGMENT_SIZE,
             data_fsync: true,
             verify_on_put: true,

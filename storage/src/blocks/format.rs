@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! data directory   hayloft-disk                the marker (marker.rs)
-//!                  segments/00000001.seg       packed small blocks: segment header, then records
+//!                  segments/00000001.seg       packed blocks: segment header, then records
 //!                  blocks/ab/abcdef….blk       one large block: a single record, named by its hash
-//!                  tmp/                        large blocks being written; emptied when opened
+//!                  tmp/                        files being written; emptied when opened
 //!
 //! segment header   magic "HAYLSEG\n" 8 | format 2 | 0 2 | disk 4 | segment 4 | 0 4 | node 32 | 0 4 | crc 4
 //! record header    magic "HBLK" 4 | format 1 | flags 1 | 0 2 | length 4 | payload crc 4 | place 8 | hash 32
@@ -14,6 +14,8 @@
 //!
 //! A packed block may be followed by a note: a record with the magic "HNOT" and the block's hash, whose payload says what is
 //! written to the metadata with the block (`notes.rs`). Release 0.1 passes over notes as it does over damaged bytes.
+//!
+//! Zeros between records are room made ahead, or the hole that a deleted block left.
 //!
 //! A record says by itself which block it holds and where it belongs (`place` is segment and offset, or
 //! `u64::MAX` in a file of its own), so the index can be rebuilt by scanning, and a record that was

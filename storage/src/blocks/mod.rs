@@ -1,4 +1,4 @@
-//! The block store: several data disks, small blocks packed, large ones in files, all self-describing and
+//! The block store: several data disks, blocks packed into segments, very large ones in files, all self-describing and
 //! checksummed.
 //!
 //! Guarantees, under the fault model of `disk/memory.rs`:
@@ -15,7 +15,7 @@
 //! Calls for one hash are harmless together, except that the caller must not delete a location while it
 //! puts the same block.
 //!
-//! All disk work runs in blocking threads. One exception: a packed block that is in the page cache, of a
+//! All disk work runs in blocking threads. One exception: a short block that is in the page cache, of a
 //! segment already open, is read on the spot (a cached 4 KiB read costs 2 µs, a thread hop several times
 //! that); the read asks the kernel not to wait, so a cold disk never blocks the runtime. Opening a large
 //! block's file may wait for the disk, so those always go to a thread, one hop for the whole read.
@@ -256,7 +256,9 @@ impl BlockStore {
             let max = limits::MAX_STORED_BLOCK;
             return Err(BlockError::TooLarge { len: location.len as usize, max });
         }
-        if let Some(read) = volume.read_cached(hash, location) {
+        if (location.len as usize) < limits::LONG_RECORD
+            && let Some(read) = volume.read_cached(hash, location)
+        {
             return read;
         }
         let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
@@ -317,11 +319,24 @@ impl BlockStore {
         if let Some(metrics) = self.0.metrics.get() {
             metrics.delete_counter.inc();
         }
-        if location.place != Place::Plain {
-            return volume.need_deletable();
+        let (hash, location) = (*hash, *location);
+        if location.place == Place::Plain {
+            return self.blocking(move || volume.remove_plain(&hash).map(drop)).await;
         }
-        let hash = *hash;
-        self.blocking(move || volume.remove_plain(&hash).map(drop)).await
+        volume.need_deletable()?;
+        if (location.len as usize) < self.0.config.punch_from {
+            return Ok(());
+        }
+        let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
+        self.blocking(move || {
+            let _permit = permit;
+            if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
+                tracing::debug!(block = %hash, %error, "the space of a block comes back when its file is compacted");
+            }
+            volume.refresh();
+            Ok(())
+        })
+        .await
     }
 
     /// The state of every configured disk.
@@ -441,7 +456,13 @@ impl BlockStore {
     ) -> Result<Location, BlockError> {
         let (reply, answer) = oneshot::channel();
         let ticket = Ticket { reply, room, purpose };
-        let lead = volume.queue.lock().push(Pending { hash, payload, note, ticket });
+        let lead = volume.queue.lock().push(Pending {
+            hash,
+            payload,
+            note,
+            cached: purpose == Purpose::Read,
+            ticket,
+        });
         if lead {
             let leader = Leader { volume: volume.clone(), finished: false };
             self.0.env.tasks.run_blocking(Box::new(move || leader.run()));

@@ -1,7 +1,7 @@
-//! Small blocks: packed in append-only segment files, many writers sharing one sync.
+//! Blocks packed in append-only segment files, many writers sharing one sync.
 //!
-//! Puts join a queue; one leader at a time, in a blocking thread, takes what waits, writes it with one
-//! call, syncs once and answers all. While it syncs, the next batch gathers.
+//! Puts join a queue; one leader at a time, in a blocking thread, takes what waits, writes it,
+//! syncs once and answers all. While it syncs, the next batch gathers.
 //!
 //! **Never over a synced record**: after a restart, writing goes on behind the end of the last segment's
 //! file (rounded up to the record alignment), never inside it. What a torn write left there stays as dead
@@ -9,8 +9,9 @@
 //! next: nobody was told of it.
 //!
 //! **Into room made ahead**: on a hard disk a sync costs a quarter if the bytes before it went where something was written
-//! before, since then the file system has nothing to note. So on such disks the rest of the segment is filled with zeros while
-//! nobody writes, and some room behind small batches when there is none left. The zeros are no part of the segment: its end is
+//! before, since then the file system has nothing to note. So on such disks a segment's length is filled with zeros while
+//! nobody writes (the rest of this one, and the beginning of the next), and some room behind small batches when there is none left.
+//! The zeros are no part of the segment: its end is
 //! that of the last batch, and a stop in good order cuts them off.
 
 use super::format::{
@@ -19,7 +20,7 @@ use super::format::{
 use super::index::{DiskId, Location, Place};
 use super::plain::WriteError;
 use crate::disk::{Access, Disk, DiskFile};
-use crate::limits::MAX_PACK_BATCH;
+use crate::limits::{LONG_RECORD, MAX_PACK_BATCH};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -39,6 +40,8 @@ pub(super) struct Pending<T> {
     pub(super) payload: Bytes,
     /// Written behind the block, if there is one.
     pub(super) note: Bytes,
+    /// Whether it is to stay in the page cache.
+    pub(super) cached: bool,
     pub(super) ticket: T,
 }
 
@@ -49,8 +52,13 @@ impl<T> Pending<T> {
     }
 }
 
-/// Room made behind a batch, or in one go while nobody waits, in bytes.
-const AHEAD: usize = 4 << 20;
+const PAGE: usize = 4096;
+/// Room made in one go while nobody waits, and at least behind a batch, in bytes.
+const AHEAD: u64 = 4 << 20;
+/// Behind a batch it grows with the segment, up to this: making it costs the same syncs however much it is.
+const MOST_AHEAD: u64 = 16 << 20;
+/// Zeros that will be the next segment. They lie among the temporary files, which every start removes.
+const SPARE: &str = "tmp/segment";
 /// Behind larger batches none is made: there the writing itself takes the time.
 const SMALL_BATCH: usize = 1200 << 10;
 
@@ -102,6 +110,8 @@ pub(super) struct PackWriter {
     /// The number of the next new segment.
     next: u32,
     current: Option<Current>,
+    /// [`SPARE`], and its length.
+    spare: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
 struct Current {
@@ -125,7 +135,7 @@ impl PackWriter {
     /// A writer that starts with a new segment, numbered above all in `segments`.
     pub(super) fn new(node: NodeId, disk: DiskId, segment_size: u64, segments: &[u32]) -> Self {
         let next = segments.iter().max().map_or(1, |last| last.saturating_add(1));
-        Self { node, disk, segment_size, next, current: None }
+        Self { node, disk, segment_size, next, current: None, spare: None }
     }
 
     /// Continues the last segment if there is room and it is one of ours. It is synced first: bytes that
@@ -169,11 +179,11 @@ impl PackWriter {
             Some(current) => current,
             None => self.roll(disk).map_err(WriteError::Write)?,
         };
-        let end = current.tail.saturating_add(most).min(self.segment_size);
-        let room = end.saturating_sub(current.filled).min(AHEAD as u64);
+        let end = current.tail + most.min(self.segment_size);
+        let room = end.min(self.segment_size).saturating_sub(current.filled).min(AHEAD);
         let made = if room > 0 {
             let (zeros, at) = (vec![0; room as usize], current.filled);
-            write_and_sync(disk, &mut current, &zeros, at, true)
+            current.file.write_at(&zeros, at).map_err(WriteError::Write).and_then(|()| current.sync(disk))
         } else {
             Ok(())
         };
@@ -181,11 +191,35 @@ impl PackWriter {
             current.filled += room;
         }
         self.current = Some(current);
-        made.map(|()| room > 0)
+        made?;
+        Ok(room > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
+    }
+
+    /// Makes the spare longer, towards `len`. Says whether it did.
+    fn make_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
+        let step = AHEAD.min(self.segment_size / 2);
+        if self.spare.as_ref().map_or(0, |(_, filled)| *filled) + step > len {
+            return Ok(false);
+        }
+        let (file, filled) = match &mut self.spare {
+            Some(spare) => spare,
+            none => {
+                // One that could not be renamed is still there.
+                let _ = disk.remove(SPARE);
+                none.insert((disk.create(SPARE).map_err(WriteError::Write)?, 0))
+            }
+        };
+        file.write_at(&vec![0; step as usize], *filled).map_err(WriteError::Write)?;
+        file.sync().map_err(WriteError::Sync)?;
+        *filled += step;
+        Ok(true)
     }
 
     /// Gives back the room that was made ahead.
-    pub(super) fn cut(&mut self) -> io::Result<()> {
+    pub(super) fn cut(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        if self.spare.take().is_some() {
+            disk.remove(SPARE)?;
+        }
         match self.current.take() {
             Some(current) if current.filled > current.tail => current.file.truncate(current.tail),
             _ => Ok(()),
@@ -211,43 +245,38 @@ impl PackWriter {
         let size: usize = batch.iter().map(Pending::size).sum();
         let end = current.tail + size as u64;
         let ahead = if fsync && size <= SMALL_BATCH && end > current.filled && disk.wants_room() {
-            self.segment_size.saturating_sub(end).min(AHEAD as u64) as usize
+            self.segment_size.saturating_sub(end).min(end.clamp(AHEAD, MOST_AHEAD)) as usize
         } else {
             0
         };
-        let mut buffer = Vec::with_capacity(size + ahead);
-        let mut locations = Vec::with_capacity(batch.len());
-        for Pending { hash, payload, note, .. } in batch {
-            // Fits in 32 bits: see the relations in limits.rs.
-            let place = |buffer: &Vec<u8>| {
-                let offset = (current.tail + buffer.len() as u64) as u32;
-                Place::Packed { segment: current.segment, offset }
-            };
-            let of_block = place(&buffer);
-            locations.push(Location { disk: self.disk, place: of_block, len: payload.len() as u32 });
-            add(&mut buffer, &RecordHeader::new(*hash, self.disk, of_block, payload), payload);
-            if !note.is_empty() {
-                let header = RecordHeader::of_note(*hash, self.disk, place(&buffer), note);
-                add(&mut buffer, &header, note);
-            }
-        }
-        buffer.resize(size + ahead, 0);
-        let at = current.tail;
-        let written = write_and_sync(disk, &mut current, &buffer, at, fsync);
+        let written = current.write(self.disk, batch, ahead).map_err(WriteError::Write);
+        let written = written.and_then(|at| if fsync { current.sync(disk).map(|()| at) } else { Ok(at) });
         current.filled = current.filled.max(end + ahead as u64);
         if written.is_ok() {
-            current.tail = end;
+            for pending in batch {
+                let record = current.tail..current.tail + pending.size() as u64;
+                current.tail = record.end;
+                if !pending.cached && pending.payload.len() >= LONG_RECORD {
+                    current.file.evict(record);
+                }
+            }
         }
-        let packed = Packed { locations, segment: current.segment, file_bytes: current.tail };
+        let (segment, file_bytes) = (current.segment, current.tail);
         self.current = Some(current);
-        written.map(|()| packed)
+        written.map(|locations| Packed { locations, segment, file_bytes })
     }
 
     fn roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
         let segment = self.next;
         self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("segment numbers are used up"))?;
         let path = segment_path(segment);
-        let file = disk.create(&path)?;
+        // Somebody may have tidied the temporary files.
+        let spare = self.spare.take().map(|spare| disk.rename(SPARE, &path).map(|()| spare));
+        let (file, filled) = match spare {
+            Some(Ok(spare)) => spare,
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => (disk.create(&path)?, 0),
+        };
         let header = SegmentHeader { node: self.node, disk: self.disk, segment }.encode();
         if let Err(error) = file.write_at(&header, 0) {
             // An empty segment does no harm if it stays.
@@ -255,33 +284,92 @@ impl PackWriter {
             return Err(error);
         }
         let tail = HEADER as u64;
-        Ok(Current { segment, file, tail, filled: tail, named: false })
+        Ok(Current { segment, file, tail, filled: filled.max(tail), named: false })
     }
 }
 
-/// Adds a record to a batch.
-fn add(buffer: &mut Vec<u8>, header: &RecordHeader, payload: &[u8]) {
-    buffer.extend_from_slice(&header.encode());
-    buffer.extend_from_slice(payload);
-    buffer.resize(aligned(buffer.len() as u64) as usize, 0);
-}
-
-fn write_and_sync(
-    disk: &dyn Disk,
-    current: &mut Current,
-    buffer: &[u8],
-    at: u64,
-    fsync: bool,
-) -> Result<(), WriteError> {
-    current.file.write_at(buffer, at).map_err(WriteError::Write)?;
-    if fsync {
-        current.file.sync().map_err(WriteError::Sync)?;
-        if !current.named {
-            disk.sync_dir(SEGMENTS).map_err(WriteError::Sync)?;
-            current.named = true;
+impl Current {
+    /// Writes a batch at the tail, and `ahead` zeros behind it. Where its blocks lie.
+    fn write<T>(&self, disk: DiskId, batch: &[Pending<T>], ahead: usize) -> io::Result<Vec<Location>> {
+        let short: usize = batch.iter().map(Pending::size).filter(|size| *size < LONG_RECORD).sum();
+        let mut records =
+            Records { file: &*self.file, at: self.tail, buffer: Vec::with_capacity(short + ahead) };
+        // Fits in 32 bits: see the relations in limits.rs.
+        let place = |offset: u64| Place::Packed { segment: self.segment, offset: offset as u32 };
+        let mut locations = Vec::with_capacity(batch.len());
+        for Pending { hash, payload, note, .. } in batch {
+            let of_block = place(records.end());
+            locations.push(Location { disk, place: of_block, len: payload.len() as u32 });
+            records.add(&RecordHeader::new(*hash, disk, of_block, payload), payload)?;
+            if !note.is_empty() {
+                records.add(&RecordHeader::of_note(*hash, disk, place(records.end()), note), note)?;
+            }
         }
+        records.buffer.resize(records.buffer.len() + ahead, 0);
+        records.flush()?;
+        Ok(locations)
     }
-    Ok(())
+
+    fn sync(&mut self, disk: &dyn Disk) -> Result<(), WriteError> {
+        self.file.sync().map_err(WriteError::Sync)?;
+        if !self.named {
+            disk.sync_dir(SEGMENTS).map_err(WriteError::Sync)?;
+            self.named = true;
+        }
+        Ok(())
+    }
+}
+
+/// Records on their way into a file: short ones are gathered, long ones written from where they are.
+struct Records<'a> {
+    file: &'a dyn DiskFile,
+    /// Where the buffer belongs.
+    at: u64,
+    buffer: Vec<u8>,
+}
+
+impl Records<'_> {
+    fn end(&self) -> u64 {
+        self.at + self.buffer.len() as u64
+    }
+
+    fn add(&mut self, header: &RecordHeader, mut payload: &[u8]) -> io::Result<()> {
+        self.buffer.extend_from_slice(&header.encode());
+        if payload.len() >= LONG_RECORD {
+            // In whole pages, so that none is touched again while the disk takes it.
+            let (first, rest) =
+                payload.split_at((self.end().next_multiple_of(PAGE as u64) - self.end()) as usize);
+            let (pages, last) = rest.split_at(rest.len() - rest.len() % PAGE);
+            let from = self.at;
+            self.buffer.extend_from_slice(first);
+            self.flush()?;
+            self.file.write_at(pages, self.at)?;
+            self.at += pages.len() as u64;
+            // The disk works while the next record is copied.
+            self.file.write_out(from..self.at);
+            payload = last;
+        }
+        self.buffer.extend_from_slice(payload);
+        self.buffer.resize((aligned(self.end()) - self.at) as usize, 0);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.write_at(&self.buffer, self.at)?;
+        self.at = self.end();
+        self.buffer.clear();
+        Ok(())
+    }
+}
+
+/// Gives the space of a packed block back, if that is what lies there. Scans pass over the hole as over room made ahead.
+pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
+    let Place::Packed { segment, offset } = location.place else { return Ok(()) };
+    let (file, at) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
+    match RecordHeader::decode(&file.read_range(at, HEADER)?, location.disk, location.place) {
+        Ok(header) if header.hash == *hash => file.punch_hole(at..at + record_size(header.len as usize)),
+        _ => Ok(()),
+    }
 }
 
 /// Whether a file starts with the header of this segment.

@@ -4,6 +4,7 @@
 //! The store does not know the index: whoever removes something here must have made sure, under the block's lock, that
 //! no entry names it, and that none is about to (`workers/compact.rs` says how).
 
+use super::disk_health::Health;
 use super::error::BlockError;
 use super::format::{BLOCKS, HEADER, plain_path};
 use super::index::{DiskId, Location};
@@ -23,6 +24,8 @@ pub struct DiskUse {
     /// Whether it takes writes, now or when there is room again.
     pub writable: bool,
     pub readable: bool,
+    /// Whether it is full, or nine tenths of its configured capacity are taken.
+    pub tight: bool,
 }
 
 impl BlockStore {
@@ -35,7 +38,15 @@ impl BlockStore {
             .map(|volume| {
                 let health = volume.health();
                 let writable = health.takes_deletions();
-                DiskUse { disk: volume.id, weight: volume.weight, writable, readable: health.takes_reads() }
+                let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
+                let tight = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
+                DiskUse {
+                    disk: volume.id,
+                    weight: volume.weight,
+                    writable,
+                    readable: health.takes_reads(),
+                    tight,
+                }
             })
             .collect()
     }

@@ -493,7 +493,7 @@ impl Volume {
     /// Leaves the disk as it should lie there while no node runs.
     pub(super) fn close(&self) {
         if self.health().takes_deletions()
-            && let Err(error) = self.packer.lock().cut()
+            && let Err(error) = self.packer.lock().cut(&*self.disk)
         {
             tracing::debug!(disk = self.name, %error, "the last file of packed blocks keeps some room behind them");
         }
@@ -525,7 +525,15 @@ impl Volume {
             Place::Plain => self.disk.exists(&plain_path(hash).1),
             Place::Packed { segment, offset } => {
                 let end = u64::from(offset) + (HEADER + location.len as usize) as u64;
-                Ok(self.usage.lock().file_bytes_of(segment).is_some_and(|bytes| end <= bytes))
+                let fits = self.usage.lock().file_bytes_of(segment).is_some_and(|bytes| end <= bytes);
+                if !fits || (location.len as usize) < self.config.punch_from {
+                    return Ok(fits);
+                }
+                // An index from a snapshot names blocks that were deleted since.
+                match self.disk.open(&segment_path(segment), Access::Read) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                    file => Ok(!file?.is_hole(end.midpoint(offset.into()))),
+                }
             }
         }
     }

@@ -25,6 +25,7 @@ use super::{Access, Disk, DiskFile, Entry, Space, create_with};
 use model::{Change, Dice, Inode, Node, State, children, fault, not_found, parent};
 use parking_lot::Mutex;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The size of a disk unless it is set: more than anybody writes.
@@ -440,6 +441,15 @@ impl DiskFile for MemoryFile {
         }
         inode.sync();
         Ok(())
+    }
+
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        let len = range.end.min(self.len()?).saturating_sub(range.start);
+        if len == 0 { Ok(()) } else { self.write_at(&vec![0; len as usize], range.start) }
+    }
+
+    fn is_hole(&self, offset: u64) -> bool {
+        self.read_range(offset, 64).is_ok_and(|bytes| bytes == [0; 64])
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -19,6 +19,7 @@ pub use memory::MemoryDisk;
 pub use real::RealDisk;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// What an opened file is for.
@@ -119,6 +120,18 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Makes the file's bytes and length durable (not its name: see [`Disk::sync_dir`]). After an error
     /// nothing written since the last success may be trusted, and no later success changes that.
     fn sync(&self) -> io::Result<()>;
+    /// A hint: the disk may begin to write these bytes. If that fails, so does the next [`DiskFile::sync`].
+    fn write_out(&self, _range: Range<u64>) {}
+    /// A hint: these bytes need not stay in memory.
+    fn evict(&self, _range: Range<u64>) {}
+    /// Gives the space of these bytes back; they read as zeros then. Not synced. Not every file system can.
+    fn punch_hole(&self, _range: Range<u64>) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Whether the file system knows, without reading, that nothing is stored at this offset.
+    fn is_hole(&self, _offset: u64) -> bool {
+        false
+    }
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Whether the file is empty.

@@ -1,6 +1,6 @@
 //! The real data disk: a directory of the operating system.
 //!
-//! Small writes are buffered and followed by fdatasync. Files that are written once and whole go around the page
+//! Writes to segments are buffered and followed by fdatasync. Files that are written once and whole go around the page
 //! cache (`O_DIRECT`) unless they will soon be read: the kernel's copying into fresh pages costs up to twice as much CPU
 //! as all else that a 1 MiB block takes, and pushes out what is read. Of a block's replicas the one that gateways will ask first
 //! keeps it in the page cache: then the first download of what was just uploaded needs no disk. A file system that can't do it is noticed at the
@@ -12,10 +12,11 @@ use hayloft_common::file;
 use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSliceMut};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Instant;
 
 /// What `O_DIRECT` asks of addresses, offsets and lengths: the largest logical block in use.
@@ -26,6 +27,8 @@ const KEPT_BUFFERS: usize = 8;
 const KEPT_SIZE: usize = 2 << 20;
 /// Syncs that usually take longer are those of a hard disk.
 const SLOW_SYNC_US: u32 = 4000;
+/// Syncs of more bytes tell how fast a disk writes, not how long it takes to begin.
+const SHORT_SYNC: usize = 1200 << 10;
 
 /// A data directory on a file system.
 pub struct RealDisk {
@@ -38,6 +41,10 @@ pub struct RealDisk {
 
 struct RealFile {
     file: File,
+    /// Bytes written since the last sync.
+    unsynced: AtomicUsize,
+    /// What went wrong when they were written out: the kernel tells it only once.
+    failed: Mutex<Option<io::Error>>,
     syncs: Arc<SyncTime>,
 }
 
@@ -46,6 +53,10 @@ struct RealFile {
 struct SyncTime(AtomicU32);
 
 impl SyncTime {
+    fn are_slow(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= SLOW_SYNC_US
+    }
+
     #[expect(clippy::disallowed_methods, reason = "how quick a device is, only the real clock tells")]
     fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let began = Instant::now();
@@ -73,7 +84,12 @@ impl RealDisk {
     }
 
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
-        Arc::new(RealFile { file, syncs: self.syncs.clone() })
+        Arc::new(RealFile {
+            file,
+            unsynced: AtomicUsize::new(0),
+            failed: Mutex::default(),
+            syncs: self.syncs.clone(),
+        })
     }
 
     /// Writes a whole file around the page cache. `None`: the file system can't do that.
@@ -219,7 +235,7 @@ impl Disk for RealDisk {
     }
 
     fn wants_room(&self) -> bool {
-        self.syncs.0.load(Ordering::Relaxed) >= SLOW_SYNC_US
+        self.syncs.are_slow()
     }
 
     fn file_system(&self) -> io::Result<Option<u64>> {
@@ -251,6 +267,7 @@ fn create_root(root: &Path) -> io::Result<bool> {
 
 impl DiskFile for RealFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.unsynced.fetch_add(bytes.len(), Ordering::Relaxed);
         self.file.write_all_at(bytes, offset)
     }
 
@@ -281,8 +298,50 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if let Some(error) = self.failed.lock().take() {
+            return Err(error);
+        }
         // fdatasync: it also makes the length durable, which is all that is needed to read back.
-        self.syncs.measure(|| self.file.sync_data())
+        let sync = || self.file.sync_data();
+        if self.unsynced.swap(0, Ordering::Relaxed) <= SHORT_SYNC { self.syncs.measure(sync) } else { sync() }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_out(&self, range: Range<u64>) {
+        use std::os::fd::AsRawFd as _;
+        // A hard disk gets one record at a time, into its own cache: so they arrive in order, and reads don't queue behind a whole batch.
+        let wait = if self.syncs.are_slow() { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
+        let (at, len) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+        #[expect(unsafe_code, reason = "the call takes no pointer, and the file is open")]
+        let status = unsafe {
+            libc::sync_file_range(self.file.as_raw_fd(), at, len, libc::SYNC_FILE_RANGE_WRITE | wait)
+        };
+        if status != 0 {
+            let error = io::Error::last_os_error();
+            if !is_refused(&error) && !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
+                *self.failed.lock() = Some(error);
+            }
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self, range: Range<u64>) {
+        let len = std::num::NonZeroU64::new(range.end - range.start);
+        // Where the hint is not taken, the kernel drops them when it needs the memory.
+        let _ = rustix::fs::fadvise(&self.file, range.start, len, rustix::fs::Advice::DontNeed);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn punch_hole(&self, range: Range<u64>) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        Ok(fallocate(&self.file, flags, range.start, range.end - range.start)?)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn is_hole(&self, offset: u64) -> bool {
+        let data = rustix::fs::seek(&self.file, rustix::fs::SeekFrom::Data(offset));
+        data.map_or_else(|error| error == rustix::io::Errno::NXIO, |data| data > offset)
     }
 
     fn len(&self) -> io::Result<u64> {

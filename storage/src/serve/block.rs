@@ -1,6 +1,6 @@
 //! Blocks: a put writes the bytes, then commits reference and index entry together; a get checks what it reads.
 //!
-//! Small blocks take a note of the rows along, so that one sync does for both (`notes.rs`).
+//! Packed blocks take a note of the rows along, so that one sync does for both (`notes.rs`).
 //!
 //! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
@@ -12,6 +12,7 @@ use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
 use crate::notes::Note;
+use crate::workers::read_ahead;
 use bytes::Bytes;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
@@ -28,7 +29,7 @@ use hayloft_proto::message::block::{
     FindBlock, FoundBlock, GetBlock, GetSlice, PassBlock, PassBlockReply, PutBlock, PutWhole, ReferBlocks,
     ReferBlocksReply, ReportBlock,
 };
-use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply};
+use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead};
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
 use std::sync::Arc;
 use std::time::Duration;
@@ -233,6 +234,11 @@ impl Service {
         });
         let have = have.await?;
         reply(&HaveBlocksReply { have })
+    }
+
+    pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> Answer {
+        let from = request.message.from;
+        reply(&self.node.blocking(move |node| read_ahead::next_stretch(node, from)).await?)
     }
 
     /// A gateway found our copy missing or bad.

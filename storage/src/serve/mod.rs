@@ -112,6 +112,7 @@ answers! {
     }
     sync {
         HaveBlocks => have_blocks,
+        ReadAhead => read_ahead,
         ReadTotals => read_totals,
         ReadLeaves => read_leaves,
         SyncRows => sync_rows,

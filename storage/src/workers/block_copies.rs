@@ -137,7 +137,12 @@ pub(super) async fn relocate(
         return Ok(Moved::NotThere);
     }
     stray.committed();
-    free(node, &block, from).await;
+    if to == from.disk && from.place != Place::Plain {
+        // Its whole segment is about to go.
+        node.blocks.store.forget(from);
+    } else {
+        free(node, &block, from).await;
+    }
     Ok(Moved::Bytes(len))
 }
 

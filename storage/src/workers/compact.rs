@@ -10,8 +10,9 @@
 
 use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
 use super::pull::reading;
+use super::stretch::Stretch;
 use super::{Background, Next, Report, Worker, WorkerError};
-use crate::blocks::{DiskId, Location, ScanItem, SegmentUsage};
+use crate::blocks::{DiskId, Location, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
 use async_trait::async_trait;
@@ -28,6 +29,11 @@ const IDLE: Duration = Duration::from_secs(30);
 const SKIP_TIME: Duration = Duration::from_mins(10);
 /// Blocks copied at once: they share syncs.
 const PARALLEL: usize = 32;
+/// Bytes read and copied in one go: while nobody uses the node, and while somebody may have to wait for that.
+const STRETCH: u64 = 32 << 20;
+const STRETCH_IN_USE: u64 = 2 << 20;
+/// On a disk that is short of room, segments are compacted from this share of dead bytes on, in percent.
+const TIGHT_PERCENT: u64 = 10;
 /// A segment that is still written to is worth a new one from this many dead bytes on, or if all of it is dead.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
@@ -110,6 +116,7 @@ impl Compaction {
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
             let appending = tokio::time::timeout(PATIENCE, node.blocks.store.appending(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
+            let least = if disk.tight { least.min(TIGHT_PERCENT) } else { least };
             for (segment, usage) in node.blocks.store.segments(disk.disk) {
                 let dead = usage.dead_bytes();
                 let share = dead * 100 / usage.file_bytes.max(1);
@@ -137,22 +144,29 @@ async fn compact(background: &Arc<Background>, chosen: Chosen) -> Result<u64, Wo
     let Chosen { disk, segment, usage } = chosen;
     node.blocks.store.seal(disk, segment).await?;
     wait_for_puts(node).await?;
-    let (mut live, damaged) = live_records(node, disk, segment).await?;
-    if damaged {
-        // Headers may be unreadable of blocks that the index has here.
-        live = entries_in_segment(node, disk, segment).await?;
-    }
-    let blocks: Vec<Hash> = live.iter().map(|(block, _)| *block).collect();
-    let mut moves = stream::iter(live)
-        .map(async |(block, from)| relocate(background, block, &from, disk).await)
-        .buffer_unordered(PARALLEL);
-    let mut copied = 0;
-    while let Some(moved) = moves.next().await {
-        if let Moved::Bytes(bytes) = moved? {
-            copied += bytes;
+    let (mut blocks, mut copied, mut damaged) = (Vec::new(), 0, false);
+    let mut next = Some(0);
+    while let Some(offset) = next {
+        let began = node.env.now();
+        let bytes = if node.is_in_use() { STRETCH_IN_USE } else { STRETCH };
+        let records = node.blocks.store.scan_segment(disk, segment, offset)?;
+        let stretch = reading(node, move |node| Ok(Stretch::read(node, records, bytes)?)).await?;
+        (next, damaged) = (stretch.next, damaged || stretch.damaged);
+        blocks.extend(stretch.live.iter().map(|(block, _)| *block));
+        copied += copy(background, stretch.live).await?;
+        if next.is_some() && node.is_in_use() {
+            let tranquility = background.workers.get(NAME).map_or(0, |slot| slot.tranquility());
+            tokio::time::sleep(node.env.now().saturating_sub(began) * tranquility).await;
         }
     }
-    drop(moves);
+    let is_counted_live =
+        node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
+    if damaged || is_counted_live {
+        // Headers may be unreadable of blocks that the index has here, or zeros that look like a hole.
+        let rest = entries_in_segment(node, disk, segment).await?;
+        blocks.extend(rest.iter().map(|(block, _)| *block));
+        copied += copy(background, rest).await?;
+    }
     if still_named(node, disk, segment, blocks).await? {
         return Err(WorkerError::Other(format!("blocks still lie in segment {segment} of disk {disk}")));
     }
@@ -165,29 +179,18 @@ async fn compact(background: &Arc<Background>, chosen: Chosen) -> Result<u64, Wo
     Ok(copied)
 }
 
-/// The records of a segment that the index names, and whether anything in it could not be read.
-async fn live_records(
-    node: &Arc<Node>,
-    disk: DiskId,
-    segment: u32,
-) -> Result<(Vec<(Hash, Location)>, bool), WorkerError> {
-    let records = node.blocks.store.scan_segment(disk, segment, 0)?;
-    reading(node, move |node| {
-        let view = node.rows.engine.snapshot();
-        let (mut live, mut damaged) = (Vec::new(), false);
-        for item in records {
-            let ScanItem::Block { hash, location } = item else {
-                damaged = true;
-                continue;
-            };
-            let entry = view.get(Space::BlockIndex, hash.as_bytes())?;
-            if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
-                live.push((hash, location));
-            }
+/// Moves blocks to the end of their disk's packed blocks; returns the bytes copied.
+async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Result<u64, WorkerError> {
+    let mut moves = stream::iter(live)
+        .map(async |(block, from)| relocate(background, block, &from, from.disk).await)
+        .buffer_unordered(PARALLEL);
+    let mut copied = 0;
+    while let Some(moved) = moves.next().await {
+        if let Moved::Bytes(bytes) = moved? {
+            copied += bytes;
         }
-        Ok((live, damaged))
-    })
-    .await
+    }
+    Ok(copied)
 }
 
 /// Whether the index still names a place in the segment for one of the blocks.

@@ -3,6 +3,7 @@
 //!
 //! - Live reference, partition held here, no good copy: fetched from another node, nearest first; of each batch those
 //!   with the fewest copies elsewhere first. The local copy is read to know whether it is good.
+//! - Many such blocks: in the order of the others' disks (`read_ahead.rs`), but for those that are at risk.
 //! - No live reference for `block_grace`: the index entry goes, then the bytes.
 //! - Partition not held: nothing is fetched.
 //!
@@ -14,6 +15,7 @@ use super::background::BLOCK_RESYNC;
 use super::block_copies::{self, give_up, release, store, tidy};
 use super::blocks_due::{Action, Page, Task, read_page};
 use super::pull::reading;
+use super::read_ahead::Source;
 use super::{Background, Next, Report, Worker, WorkerError};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
@@ -40,7 +42,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Woken by this name when a block is queued.
 pub const NAME: &str = BLOCK_RESYNC;
@@ -56,6 +58,10 @@ const FETCH_UNIT_BYTES: u64 = 16 << 10;
 const ASK_DEADLINE: Duration = Duration::from_secs(10);
 /// Longest time for one block: all sources asked in turn, and a slow line.
 const FETCH_DEADLINE: Duration = Duration::from_mins(2);
+/// How long blocks are fetched in the order of the others' disks before the queue has its turn again.
+const IN_ORDER: Duration = Duration::from_secs(10);
+/// Blocks that have come wait for the disk, to share its syncs: so many times what may be on its way.
+const STORING: usize = 8;
 /// A put that was given up has come to its end after this long.
 const STRAY_AGE: Duration = Duration::from_mins(1);
 
@@ -76,6 +82,11 @@ struct State {
     free_at: Duration,
     /// Usual length of a block, for those whose length is unknown.
     usual: u64,
+    /// The nodes that read ahead for this one, and what they have read last.
+    sources: Vec<Source>,
+    ahead: Vec<Task>,
+    /// Whether they were asked to since the last pass in which there was nothing to read ahead.
+    has_read_ahead: bool,
 }
 
 #[async_trait]
@@ -92,8 +103,14 @@ impl Worker for Resync {
         let page = self.read_page(background).await?;
         self.tidy_queue(background, &page).await?;
         let (next, ended) = self.take_in(&page, report);
-        self.work_off(background, page.tasks, report).await?;
+        let reads_ahead = self.reads_ahead(node, &page);
+        self.work_off(background, page.tasks, reads_ahead, report).await?;
+        if reads_ahead {
+            self.fetch_in_order(background, report).await?;
+            return Ok(Next::Again);
+        }
         if ended {
+            self.0.lock().has_read_ahead = false;
             self.tidy_strays(background, report).await;
             tokio::time::sleep(MIN_PAUSE).await;
         }
@@ -158,10 +175,49 @@ impl Resync {
         (if page.tasks.is_empty() { Next::After(soonest) } else { Next::Again }, true)
     }
 
+    /// Whether the others read ahead for this node. That begins if the page has much to fetch; what it leaves is fetched as it comes.
+    fn reads_ahead(&self, node: &Node, page: &Page) -> bool {
+        let mut state = self.0.lock();
+        if !state.has_read_ahead {
+            state.sources = Source::of(node, &page.tasks);
+            state.has_read_ahead = !state.sources.is_empty();
+        }
+        !state.sources.is_empty()
+    }
+
+    /// Fetches for a while what the others have read ahead, while they read on.
+    async fn fetch_in_order(&self, background: &Arc<Background>, report: &Report) -> Result<(), WorkerError> {
+        let node = &background.node;
+        let until = node.env.now() + IN_ORDER;
+        let (mut sources, mut ahead) = {
+            let mut state = self.0.lock();
+            (std::mem::take(&mut state.sources), std::mem::take(&mut state.ahead))
+        };
+        let mut finished = Vec::new();
+        while !sources.is_empty() && node.env.now() < until {
+            let read = futures::future::join_all(sources.iter_mut().map(|source| source.read_on(node)));
+            let (read, fetched) = tokio::join!(read, self.fetch_all(background, ahead, report));
+            finished.extend(fetched);
+            ahead = read.into_iter().flatten().collect();
+            sources.retain(|source| !source.is_over());
+        }
+        finish(node, &finished).await?;
+        let mut state = self.0.lock();
+        if sources.is_empty() {
+            // A whole pass follows, for what is left.
+            (state.from, state.seen) = (None, 0);
+        } else {
+            (state.sources, state.ahead) = (sources, ahead);
+        }
+        Ok(())
+    }
+
+    /// With `at_risk_only`, blocks that all others have stay queued.
     async fn work_off(
         &self,
         background: &Arc<Background>,
         tasks: Vec<Task>,
+        at_risk_only: bool,
         report: &Report,
     ) -> Result<(), WorkerError> {
         let node = &background.node;
@@ -171,14 +227,14 @@ impl Resync {
         }
         // Releasing waits for syncs, fetching for the network: side by side.
         let (fetched, other) = tokio::join!(
-            self.fetch_all(background, fetches, report),
+            async {
+                self.fetch_all(background, rank(background, fetches, at_risk_only, report).await, report)
+                    .await
+            },
             self.do_others(background, others, report)
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
-        for chunk in finished.chunks(1024) {
-            node.rows.plane()?.commit.submit(Job::done(chunk.to_vec())).await?;
-        }
-        Ok(())
+        finish(node, &finished).await
     }
 
     async fn do_others(
@@ -221,7 +277,7 @@ impl Resync {
                 give_up(background, block, &location, &error).await?;
                 Ok(false)
             }
-            Err(BlockError::Io { .. }) => self.fetch(background, block, Some(location), report).await,
+            Err(BlockError::Io { .. }) => self.fetch(background, block, Some(location), None, report).await,
             Err(error) => Err(error.into()),
         }
     }
@@ -232,29 +288,25 @@ impl Resync {
         tasks: Vec<Task>,
         report: &Report,
     ) -> Vec<(Bytes, Entry)> {
-        let tasks = rank(background, tasks, report).await;
         // As many bytes at once as `resync_parallel` full blocks have: of small blocks more, so that neither the way to
         // the other node nor the syncs here bound the rate.
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
-        let permits = Arc::new(Semaphore::new(room as usize));
         let most = room as usize;
-        let done = stream::iter(tasks).map(|task| {
-            let permits = permits.clone();
-            async move {
-                let Action::Fetch(len) = task.action else { return None };
-                let expected = len.map_or_else(|| self.usual(), u64::from).clamp(FETCH_UNIT_BYTES, 1 << 20);
-                let units = (expected / FETCH_UNIT_BYTES) as u32;
-                let Ok(_permit) = permits.acquire_many_owned(units.min(room as u32)).await else {
-                    return None;
-                };
-                self.wait_for_bandwidth(background).await;
-                let fetched =
-                    tokio::time::timeout(FETCH_DEADLINE, self.fetch(background, task.block, None, report))
-                        .await;
-                let done =
-                    fetched.unwrap_or_else(|_| Err(WorkerError::Other("fetching takes too long".into())));
-                note(background, report, task, done)
-            }
+        let (line, memory) = (&Semaphore::new(most), &Semaphore::new(STORING * most));
+        let done = stream::iter(tasks).map(|task| async move {
+            let Action::Fetch(len) = task.action else { return None };
+            let expected = len.map_or_else(|| self.usual(), u64::from).clamp(FETCH_UNIT_BYTES, 1 << 20);
+            let units = (expected / FETCH_UNIT_BYTES) as u32;
+            let _memory = memory.acquire_many(units).await.ok()?;
+            let line = line.acquire_many(units).await.ok()?;
+            self.wait_for_bandwidth(background).await;
+            let fetched = tokio::time::timeout(
+                FETCH_DEADLINE,
+                self.fetch(background, task.block, None, Some(line), report),
+            )
+            .await;
+            let done = fetched.unwrap_or_else(|_| Err(WorkerError::Other("fetching takes too long".into())));
+            note(background, report, task, done)
         });
         done.buffer_unordered(most).filter_map(std::future::ready).collect().await
     }
@@ -264,6 +316,7 @@ impl Resync {
         background: &Arc<Background>,
         wanted: Hash,
         unreadable: Option<Location>,
+        line: Option<SemaphorePermit<'_>>,
         report: &Report,
     ) -> Result<bool, WorkerError> {
         let node = &background.node;
@@ -283,6 +336,7 @@ impl Resync {
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
+        drop(line);
         if !found.bad.is_empty() {
             tell_of_bad_copies(node, wanted, found.bad);
         }
@@ -332,6 +386,14 @@ impl Resync {
             }
         }
     }
+}
+
+/// Takes entries off the queue.
+async fn finish(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerError> {
+    for chunk in finished.chunks(1024) {
+        node.rows.plane()?.commit.submit(Job::done(chunk.to_vec())).await?;
+    }
+    Ok(())
 }
 
 /// Notes what became of a task: an entry that is done, or trouble.
@@ -386,7 +448,12 @@ fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
 }
 
 /// Puts the tasks in order of how many other nodes have the block: fewest first. Those that no other node has fail.
-async fn rank(background: &Arc<Background>, tasks: Vec<Task>, report: &Report) -> Vec<Task> {
+async fn rank(
+    background: &Arc<Background>,
+    tasks: Vec<Task>,
+    at_risk_only: bool,
+    report: &Report,
+) -> Vec<Task> {
     let node = &background.node;
     if tasks.len() < 2 {
         return tasks;
@@ -422,7 +489,7 @@ async fn rank(background: &Arc<Background>, tasks: Vec<Task>, report: &Report) -
     for ((task, (answered, have)), holders) in tasks.into_iter().zip(counts).zip(holders_of) {
         if answered == holders && have == 0 {
             note(background, report, task, Err(WorkerError::NoCopyElsewhere));
-        } else {
+        } else if !at_risk_only || have < answered {
             ranked.push((have, task));
         }
     }

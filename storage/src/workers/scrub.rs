@@ -256,9 +256,15 @@ impl Scrub {
                 "disk {disk} takes too long to be read; it is passed over"
             )));
         };
-        let found = read?;
+        let mut found = read?;
+        let live = self.count_live(node, disk, position, &found);
+        // A record of which only zeros are left looks like a hole: it shows by its absence.
+        let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
+        found.damaged.extend(lacks.map(|live| live.segment));
         let faults = self.see_to(background, disk, &found).await?;
-        self.count_live(node, disk, position, &found);
+        if let Some(live) = live {
+            node.blocks.store.set_live(disk, live.segment, live.blocks, live.bytes);
+        }
         report.count(found.blocks, found.bytes);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
@@ -318,11 +324,11 @@ impl Scrub {
         Ok(faults)
     }
 
-    /// Puts right what is counted live in a segment that was read from end to end while nothing in it was released.
-    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &Found) {
+    /// What is live in a segment that was read from end to end while nothing in it was released.
+    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &Found) -> Option<Counting> {
         let mut state = self.0.lock();
         if found.position.files && from.files {
-            return;
+            return None;
         }
         let segment = found.segment_done.unwrap_or(found.position.segment);
         let now = node.blocks.store.segments(disk).get(&segment).copied().unwrap_or_default();
@@ -333,9 +339,7 @@ impl Scrub {
         counting.blocks += found.live.0;
         counting.bytes += found.live.1;
         let whole = counting.segment == segment && found.segment_done.is_some() && counting.before == now;
-        if whole && !found.damaged.contains(&segment) {
-            node.blocks.store.set_live(disk, segment, counting.blocks, counting.bytes);
-        }
+        (whole && !found.damaged.contains(&segment)).then_some(*counting)
     }
 }
 

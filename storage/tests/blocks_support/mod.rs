@@ -33,7 +33,13 @@ pub(crate) fn inline_env() -> Env {
 
 /// Small sizes, so that tests cross every boundary: 1 KiB and more is plain, segments hold some records.
 pub(crate) fn small() -> BlockConfig {
-    BlockConfig { pack_below: 1024, segment_size: 4096, disk_reserve: 0, ..BlockConfig::default() }
+    BlockConfig {
+        pack_below: 1024,
+        punch_from: 512,
+        segment_size: 4096,
+        disk_reserve: 0,
+        ..BlockConfig::default()
+    }
 }
 
 pub(crate) fn memory(disk: &MemoryDisk) -> DiskConfig {

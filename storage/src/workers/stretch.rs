@@ -1,0 +1,49 @@
+//! A segment is read in the order in which it lies on its disk, a stretch at a time. Afterwards the stretch is in the page cache: its
+//! blocks can be copied or sent without a seek.
+
+use crate::blocks::format::record_size;
+use crate::blocks::{Location, Place, Scan, ScanItem};
+use crate::meta::{MetaError, Space};
+use crate::node::Node;
+use hayloft_common::hash::Hash;
+
+/// Blocks of one stretch at most.
+const MAX_BLOCKS: usize = 1024;
+
+/// What was found in a stretch.
+#[derive(Default)]
+pub(super) struct Stretch {
+    /// The records that the index names.
+    pub(super) live: Vec<(Hash, Location)>,
+    pub(super) bytes: u64,
+    /// Whether anything could not be read.
+    pub(super) damaged: bool,
+    /// Where the next one begins; `None` at the end of the segment.
+    pub(super) next: Option<u64>,
+}
+
+impl Stretch {
+    /// Reads about `bytes` of the records. Blocks its thread.
+    pub(super) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
+        let mut stretch = Self::default();
+        for item in records {
+            let ScanItem::Block { hash, location } = item else {
+                stretch.damaged = true;
+                continue;
+            };
+            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
+            if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
+                stretch.live.push((hash, location));
+            }
+            let size = record_size(location.len as usize);
+            stretch.bytes += size;
+            if let Place::Packed { offset, .. } = location.place
+                && (stretch.bytes >= bytes || stretch.live.len() >= MAX_BLOCKS)
+            {
+                stretch.next = Some(u64::from(offset) + size);
+                break;
+            }
+        }
+        Ok(stretch)
+    }
+}
