@@ -96,13 +96,16 @@ beside() {
     return $status
 }
 
+checks() {
+    tidy
+    client_tools
+}
+
 all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
-    tidy
-    # Installing waits for the network, building does not.
-    beside client_tools build
-    rust_tests
-    client_tests "$@"
+    # Installing waits for the network, and the build of a small change leaves a core free.
+    beside checks build
+    beside rust_tests client_tests "$@"
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/README.md.

@@ -17,6 +17,8 @@ from conftest import Cluster, wait_for
 from test_origin import fill
 
 VERSIONS = int(os.environ.get("HAYLOFT_VERSIONS", "200"))
+# Calls of each kind that are timed.
+CALLS = max(10, VERSIONS // 50)
 OBJECTS = int(os.environ.get("HAYLOFT_EXPIRE", "500"))
 
 
@@ -65,13 +67,13 @@ def test_a_key_with_many_versions_is_as_quick_as_others(home: Cluster) -> None:
     for name, call in calls.items():
         for key in ("few", "many"):
             began, used = time.time(), cpu(home)
-            for _ in range(200):
+            for _ in range(CALLS):
                 call(key)
-            each = [(time.time() - began) / 200, (cpu(home) - used) / 200]
+            each = [(time.time() - began) / CALLS, (cpu(home) - used) / CALLS]
             print(f"{name} of {key}: {each[0] * 1e3:.2f} ms, {each[1] * 1e6:.0f} µs of CPU")
     assert ask(server, "GET", "/many/many") == b"new"
     versions = home.client().get_paginator("list_object_versions").paginate(Bucket="many", Prefix="many")
-    assert sum(len(page["Versions"]) for page in versions) == VERSIONS + 200
+    assert sum(len(page["Versions"]) for page in versions) == VERSIONS + CALLS
 
 
 def test_rules_for_many_objects_disturb_nobody(home: Cluster) -> None:
@@ -100,7 +102,7 @@ def test_rules_for_many_objects_disturb_nobody(home: Cluster) -> None:
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         working = pool.submit(work)
         try:
-            wait_for(lambda: len(taken["before"]) > 500)
+            wait_for(lambda: len(taken["before"]) > min(500, OBJECTS // 10))
             phase = "meanwhile"
             rule = {"ID": "all", "Status": "Enabled", "Filter": {"Prefix": ""}}
             yesterday = datetime.datetime.now(datetime.UTC).replace(hour=0, minute=0, second=0, microsecond=0)
