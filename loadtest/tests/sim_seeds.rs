@@ -172,7 +172,19 @@ fn locks_that_nobody_looks_at_are_found() {
 #[test]
 #[ignore = "long: deploy/scripts/test.sh simulator"]
 fn gateways_that_leave_their_tries_behind_are_found() {
-    is_found(Bug::TriesStay, 2, Some(SECONDS));
+    is_found(Bug::TriesStay, 0, Some(SECONDS));
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn nodes_that_trust_torn_snapshots_are_found() {
+    is_found(Bug::TornReads, 30, None);
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn items_that_are_written_twice_are_found() {
+    is_found(Bug::WrittenTwice, 1, Some(SECONDS));
 }
 
 /// The other rules of conditional writes: `sim/staged.rs`.

@@ -9,6 +9,7 @@ use super::run::set_up;
 use super::world::World;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_gateway::domain::{Body, BodyChecks, Precondition, PutDone, PutObject};
 use hayloft_gateway::limits::DomainConfig;
 use std::time::Duration;
@@ -118,4 +119,17 @@ pub(super) async fn put(
         })
     })
     .await
+}
+
+/// Enables versioning, through the first gateway.
+pub(super) async fn keep_versions(site: &Site) {
+    let enable = site.call(0, |front| {
+        Box::pin(async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            let enabled = br#"{"Status":"Enabled"}"#.to_vec();
+            front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
+            front.gateway.objects.versioning_began(&bucket).await
+        })
+    });
+    enable.await.unwrap();
 }

@@ -3,7 +3,6 @@
 
 use super::clients::{BUCKET, Failure, Site};
 use super::quiet::{self, BLOCK, ONE_WAY};
-use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_gateway::domain::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -64,15 +63,7 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
 #[test]
 fn versions_cost_no_round_trip() {
     on_a_cluster(|site| async move {
-        let enable = site.call(0, |front| {
-            Box::pin(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let enabled = br#"{"Status":"Enabled"}"#.to_vec();
-                front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
-                front.gateway.objects.versioning_began(&bucket).await
-            })
-        });
-        enable.await.unwrap();
+        quiet::keep_versions(&site).await;
         for _ in 0..3 {
             let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
             let version = done.unwrap().version;

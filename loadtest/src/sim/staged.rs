@@ -6,7 +6,7 @@ use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
 use super::net::HostId;
 use super::options::Bug;
-use super::quiet::{on_a_cluster, put};
+use super::quiet::{keep_versions, on_a_cluster, put};
 use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
 use hayloft_gateway::domain::Precondition;
 use std::time::Duration;
@@ -122,6 +122,36 @@ async fn two_orders(site: Site) -> [Ended; 2] {
     let ((newer, _), (older, _)) = tokio::join!(write(&site, 1, (20, Duration::ZERO), None), older);
     network.heal_all();
     [older.ended, newer.ended]
+}
+
+/// A delete reaches one node only. A change of the version below builds on it, and then that node is down. Whether there is an
+/// object, and whether a delete marker is on top.
+async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
+    keep_versions(&site).await;
+    let version = put(&site, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
+    let gateway = site.world.front(0).unwrap().gateway;
+    let (objects, bucket) = (&gateway.objects, gateway.control.resolve(BUCKET).await.unwrap());
+    let network = &site.world.network;
+    let [one, two] = [1, 2].map(|node| [(GATEWAY, node), (node, GATEWAY)]);
+    network.cut(&[one, two].concat());
+    objects.delete(&bucket, KEY).await.unwrap_err();
+    network.reset(GATEWAY, 1);
+    network.reset(GATEWAY, 2);
+    network.heal(&one);
+    tokio::time::sleep(30 * SECOND).await;
+    objects.change_headers(&bucket, KEY, Some(version), |_| Ok(())).await.unwrap();
+    site.world.crash(0, true, 0);
+    network.heal(&two);
+    tokio::time::sleep(30 * SECOND).await;
+    let marker = objects.latest_marker(&bucket, KEY).await.unwrap();
+    (objects.head(&bucket, KEY, None).await.is_ok(), marker.is_some())
+}
+
+#[test]
+fn who_builds_on_a_delete_takes_its_marker_along() {
+    let run = |bug| on_a_cluster(bug, &[Duration::ZERO], true, a_marker_on_one_node);
+    assert_eq!(run(None), (false, true));
+    assert_eq!(run(Some(Bug::ChangesUnseen)), (false, false));
 }
 
 #[test]

@@ -20,7 +20,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::hello::Role;
 use hayloft_proto::late::LateCalls;
+use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Handler, Incoming};
 use hayloft_proto::trace;
@@ -161,7 +163,10 @@ impl Service {
         let Head { epoch, message } = message::decode_request::<M>(&call.head)?;
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
-            self.node.note_use();
+            // Nodes compare their rows all the time, and nobody waits for that.
+            if call.peer_role == Role::Gateway || [PutBlock::METHOD, GetBlock::METHOD].contains(&M::METHOD) {
+                self.node.note_use();
+            }
         }
         Ok(Request { epoch, message, body: call.body, left: call.deadline })
     }

@@ -3,6 +3,9 @@
 use super::error::engine_error;
 use crate::meta::{Batch, MetaError, Space};
 use fjall::{AbstractTree as _, Database, Keyspace};
+use std::fs::OpenOptions;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 /// A key that nothing is stored at, in any keyspace.
@@ -71,7 +74,16 @@ pub(super) fn compact(
             }
             std::thread::sleep(10 * LOOK);
         }
+        let tables: Vec<_> = version.iter_tables().cloned().collect();
+        let blobs: Vec<_> = version.blob_files.iter().cloned().collect();
         drop(version);
+        for table in tables {
+            let_go(&table.path.clone(), table);
+        }
+        for blob in blobs {
+            let path = blob.path().to_owned();
+            let_go(&path, blob);
+        }
         // Which values are dead shows only when their removals are met.
         let dead = keyspace.fragmented_blob_bytes();
         if dead == before || dead <= keyspace.disk_space() / LET_BE {
@@ -80,6 +92,25 @@ pub(super) fn compact(
     }
     tracing::debug!(keyspace = %keyspace.name(), removals = keyspace.tree.tombstone_count(), "compacted");
     Ok(())
+}
+
+/// Drops the engine's handle of a file. If that deletes the file, its space is given back bit by bit: syncs wait while a file system
+/// frees it, and tells the disk so.
+fn let_go(path: &Path, handle: impl Sized) {
+    let file = OpenOptions::new().write(true).open(path);
+    drop(handle);
+    let shrunk = file.and_then(|file| {
+        let metadata = file.metadata()?;
+        let steps = if metadata.nlink() == 0 { metadata.len().div_ceil(FILE_BYTES) } else { 0 };
+        for step in (0..steps).rev() {
+            file.set_len(step * FILE_BYTES)?;
+            std::thread::sleep(LOOK);
+        }
+        Ok(())
+    });
+    if let Err(error) = shrunk {
+        tracing::debug!(path = %path.display(), %error, "a file that was compacted goes all at once");
+    }
 }
 
 fn wait(is_done: impl Fn() -> bool) {
