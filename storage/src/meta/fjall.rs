@@ -15,7 +15,8 @@
 //! moment and nobody would be left to ask: each node has buffers of its own size ([`Config::for_node`]).
 //!
 //! Memory: the cache and the write buffers are bounded by [`Config`]. fjall fixes a keyspace's write
-//! buffer when the keyspace is created: a changed `memtable_bytes` takes effect in new directories only.
+//! buffer when the keyspace is created: a changed `memtable_bytes` takes effect in new directories only. So does the
+//! length of the files that its own compactions write.
 
 use super::{
     Batch, Direction, Engine, Identity, KeyRange, MetaError, Space, SpaceStats, Stats, Step, View, Visitor,
@@ -27,6 +28,7 @@ mod journals;
 mod upkeep;
 
 use bytes::Bytes;
+use fjall::compaction::Leveled;
 use fjall::{
     AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, KvSeparationOptions, PersistMode, Readable,
     Snapshot,
@@ -167,9 +169,11 @@ impl FjallEngine {
             }
             let options = || {
                 let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
+                let levels = Leveled::default().with_table_target_size(upkeep::FILE_BYTES);
+                let options = options.compaction_strategy(Arc::new(levels));
                 let blobs = KvSeparationOptions::default()
                     .separation_threshold(BLOB_MIN)
-                    .file_target_size(4 * upkeep::FILE_BYTES);
+                    .file_target_size(upkeep::FILE_BYTES);
                 options.with_kv_separation((space == Space::Detail).then_some(blobs))
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);

@@ -21,7 +21,7 @@ const LET_BE: u64 = 8;
 const FEW_TABLES: usize = 4;
 /// The engine syncs the last file of a compaction under a lock that all reads and writes need, and a sync of the journal waits for any
 /// file that the disk is taking. So files are short, as long as they don't get too many.
-pub(super) const FILE_BYTES: u64 = 4 << 20;
+pub(super) const FILE_BYTES: u64 = 8 << 20;
 const MOST_TABLES: u64 = 1024;
 /// How often readers of the state before a compaction are waited for.
 const MOVES_ON: u32 = 5;
