@@ -105,7 +105,8 @@ all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
     # Installing waits for the network, and the build of a small change leaves a core free.
     beside checks build
-    beside rust_tests client_tests "$@"
+    rust_tests
+    client_tests "$@"
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/README.md.
