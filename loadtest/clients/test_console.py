@@ -237,6 +237,8 @@ def test_a_large_upload_survives_a_killed_gateway_and_a_reload(
     home.kill(gateway)
     page.wait_for_timeout(1000)
     home.restart(gateway)
+    log = home.dir / f"{gateway['name']}.restarted.log"
+    wait_for(lambda: "is up" in log.read_text())
     sent = len(parts)
     wait_for(lambda: page.wait_for_timeout(20) or len(parts) > sent + 1, timeout=120)
     page.reload()

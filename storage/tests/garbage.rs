@@ -227,11 +227,14 @@ fn block_lists_in_rows_of_their_own_go_with_their_version() {
             };
             cluster.put(&chunks.map(row).collect::<Vec<_>>()).await;
         };
-        let blocks = cluster.put_blocks(version(1), &owner("k"), &plain).await;
-        write(1, &blocks).await;
+        // The object first: nobody renews these references, and on a busy machine so many take longer than they last.
+        let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32 };
+        let blocks: Vec<_> = plain.iter().map(entry).collect();
         let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();
         let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec() };
         cluster.put(&[object_of("k", 10, version(1), 700, data)]).await;
+        write(1, &blocks).await;
+        cluster.put_blocks(version(1), &owner("k"), &plain).await;
         // Never committed.
         let blocks = cluster.put_blocks(version(2), &owner("k"), &plain[..20]).await;
         write(2, &blocks).await;

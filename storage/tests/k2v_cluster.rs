@@ -386,6 +386,8 @@ fn deleted_items_are_forgotten_once_everywhere_and_a_late_write_of_the_key_holds
             k2v[0].poll_range(BUCKET, "p", KeyRange::all(), None, LONG, false).await.unwrap().unwrap();
         let seen = read(&k2v[0], "p", "s").await.unwrap().context();
         k2v[1].insert(BUCKET, vec![insert_of("p", "s", seen.clone(), None)]).await.unwrap();
+        // Counters are those of the node that has most.
+        cluster.until_all("all have the deletion", |node| rows(node, TableId::K2vItem).1 == 0).await;
         assert_eq!(k2v[0].totals(BUCKET).await.unwrap().entries, 0);
         let none = k2v[0].index(BUCKET, &IndexQuery { range: KeyRange::all(), limit: 9 }).await.unwrap();
         assert!(none.entries.is_empty());

@@ -1,4 +1,4 @@
-//! Storing an object.
+//! Storing an object, or one more version of it.
 //!
 //! Round trips (R, clock not behind, no layout change): inline 1 (the row); blocks 2 behind the last byte (blocks, row), or 1
 //! for a single block where one node keeps everything. A put that replicas call outdated takes another one; if some took it all

@@ -11,8 +11,7 @@
 //! **Into room made ahead**: on a hard disk a sync costs a quarter if the bytes before it went where something was written
 //! before, since then the file system has nothing to note. So on such disks a segment's length is filled with zeros while
 //! nobody writes (the rest of this one, and the beginning of the next), and some room behind small batches when there is none left.
-//! The zeros are no part of the segment: its end is
-//! that of the last batch, and a stop in good order cuts them off.
+//! The zeros are no part of the segment: its end is that of the last batch, and a stop in good order cuts them off.
 
 use super::format::{
     HEADER, RecordHeader, SEGMENTS, SegmentHeader, aligned, record_size, segment_number, segment_path,
