@@ -40,7 +40,8 @@ impl Control {
             }
         };
         self.change_snapshots(bucket, take).await?;
-        let left = at_ms.saturating_sub(self.rows.env.wall_millis()).min(AHEAD_MS);
+        // Until the moment's millisecond is over: what is written in it belongs to the snapshot.
+        let left = at_ms.saturating_add(1).saturating_sub(self.rows.env.wall_millis()).min(AHEAD_MS + 1);
         tokio::time::sleep(Duration::from_millis(left)).await;
         Ok(snapshot)
     }

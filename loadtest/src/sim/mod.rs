@@ -36,6 +36,8 @@ mod seams;
 mod secure;
 mod settle;
 #[cfg(test)]
+mod snapshots;
+#[cfg(test)]
 mod staged;
 mod workload;
 mod world;
