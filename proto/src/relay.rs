@@ -8,7 +8,8 @@
 //!
 //! Whatever goes wrong or takes unusually long (a node that fails, is silent, or knows no relaying yet) has the remaining
 //! nodes sent their copies directly; and without a quorum in the end, or while the layout changes, the ordinary
-//! [`fanout::write_bounded`] decides.
+//! [`fanout::write_bounded`] decides. A node that was waited for in vain is chosen last for a while: a thin line that is idle has
+//! round trips like any other, and small calls get through it.
 
 use crate::body::Body;
 use crate::cluster::{Cluster, NEAR};
@@ -27,29 +28,32 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::place_of_block;
 use hayloft_common::times::CALL_DEADLINE;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// `auto`: so many blocks must be on their way at once, this one included. Fewer don't fill a line, and two remote nodes
-/// of which the quicker counts answer sooner than one.
-const MIN_BLOCKS_UNDER_WAY: usize = 2;
 /// `auto`: less is not worth a plan, in bytes.
 const MIN_PLANNED_BYTES: usize = 64 << 10;
 /// How long the nodes of the quorum may take before the others get the block directly: twice what is usual, in these
 /// bounds. What takes long on a thin line must not be sent once more over it.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// How long a node that took longer is chosen last.
+const OVERDUE_FOR: Duration = Duration::from_mins(1);
 
 /// Puts blocks, and decides how.
 pub struct Relay {
     cluster: Arc<Cluster>,
     when: BlockRelay,
     late: Arc<LateCalls>,
-    /// Blocks that are being put.
+    /// Bytes of the blocks that are being put.
     under_way: AtomicUsize,
-    /// How long blocks take that are passed on, for each that is on its way: they share the line.
+    /// How long blocks take to a quorum, for each MiB that is on its way: they share the line.
     usual: PeerMeter,
+    /// When nodes were last waited for in vain.
+    overdue: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// Who gets a block from whom.
@@ -65,18 +69,25 @@ struct Plan {
 /// A node's answer: whether it passes the block on.
 type Call = BoxFuture<'static, (NodeId, Result<bool, RpcError>)>;
 
-struct UnderWay<'a>(&'a AtomicUsize);
+struct UnderWay<'a>(&'a AtomicUsize, usize);
 
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
 
 impl Relay {
     /// `late` bounds what copies hold that nobody waits for.
     pub fn new(cluster: Arc<Cluster>, when: BlockRelay, late: Arc<LateCalls>) -> Self {
-        Self { cluster, when, late, under_way: AtomicUsize::new(0), usual: PeerMeter::default() }
+        Self {
+            cluster,
+            when,
+            late,
+            under_way: AtomicUsize::new(0),
+            usual: PeerMeter::default(),
+            overdue: Mutex::default(),
+        }
     }
 
     /// Stores a block with its reference on a write quorum. The envelope may live on behind the answer.
@@ -86,18 +97,25 @@ impl Relay {
         reference: RowBytes,
         envelope: Bytes,
     ) -> Result<(), FanoutError<()>> {
-        self.under_way.fetch_add(1, Ordering::Relaxed);
-        let _counted = UnderWay(&self.under_way);
+        let bytes = envelope.len();
+        self.under_way.fetch_add(bytes, Ordering::Relaxed);
+        let _counted = UnderWay(&self.under_way, bytes);
         let place = place_of_block(&block);
         let put = PutBlock { block, reference, reader: fanout::first_asked(&self.cluster, place) };
-        if let Some(plan) = self.plan(&place, envelope.len())
+        if let Some(plan) = self.plan(&place, bytes)
             && self.carry_out(plan, &put, &envelope).await
         {
             return Ok(());
         }
         let (accept, reference) = (|(): &()| Verdict::Accept, put.reference.clone());
         let late = Some((&self.late, &reference));
-        fanout::write_bounded(&self.cluster, place, put, envelope, accept, late).await.map(drop)
+        let began = Instant::now();
+        fanout::write_bounded(&self.cluster, place, put, envelope, accept, late).await?;
+        if bytes >= MIN_PLANNED_BYTES {
+            // All were asked: this tells what the quickest need.
+            self.took(began.elapsed());
+        }
+        Ok(())
     }
 
     /// `None`: every node gets it from here.
@@ -107,9 +125,8 @@ impl Relay {
             BlockRelay::Always => true,
             BlockRelay::Auto => false,
         };
-        if !always
-            && (bytes < MIN_PLANNED_BYTES || self.under_way.load(Ordering::Relaxed) < MIN_BLOCKS_UNDER_WAY)
-        {
+        // One block alone does not fill a line, and two remote nodes of which the quicker counts answer sooner than one.
+        if !always && (bytes < MIN_PLANNED_BYTES || self.under_way.load(Ordering::Relaxed) <= bytes) {
             return None;
         }
         let layout = self.cluster.layout();
@@ -118,6 +135,7 @@ impl Relay {
         let [set] = &sets[..] else { return None };
         let mut direct = set.clone();
         self.cluster.order(&mut direct);
+        direct.sort_by_cached_key(|node| (self.cluster.standing(*node).down, self.overdue_at(*node)));
         let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
         let standings: Vec<_> = direct.iter().map(|node| self.cluster.standing(*node)).collect();
         if others.is_empty() || standings.iter().any(|standing| standing.down) {
@@ -127,17 +145,22 @@ impl Relay {
         Some(Plan { epoch: layout.epoch, passer: direct[far], direct, others })
     }
 
-    /// Blocks on their way, one at least.
-    fn sharing(&self) -> u32 {
-        u32::try_from(self.under_way.load(Ordering::Relaxed)).unwrap_or(u32::MAX).max(1)
+    fn overdue_at(&self, node: NodeId) -> Option<Instant> {
+        self.overdue.lock().get(&node).copied().filter(|at| at.elapsed() < OVERDUE_FOR)
+    }
+
+    /// MiB on their way.
+    fn sharing(&self) -> f64 {
+        self.under_way.load(Ordering::Relaxed).max(MIN_PLANNED_BYTES) as f64 / f64::from(1 << 20)
+    }
+
+    fn took(&self, time: Duration) {
+        self.usual.call_took(time.div_f64(self.sharing()), self.cluster.env().now());
     }
 
     fn patience(&self) -> Duration {
         let (least, most) = PATIENCE;
-        self.usual
-            .stats()
-            .p95
-            .map_or(most, |usual| (2 * usual).saturating_mul(self.sharing()).clamp(least, most))
+        self.usual.stats().p95.map_or(most, |usual| usual.mul_f64(2.0 * self.sharing()).clamp(least, most))
     }
 
     /// Whether a write quorum has the block.
@@ -156,17 +179,18 @@ impl Relay {
         let (mut wanted, mut passed) = (direct.len(), false);
         let mut silent = direct;
         while wanted > 0 {
-            let left = self.patience().saturating_sub(began.elapsed());
+            // What is usual may become known meanwhile.
+            let left = self.patience().saturating_sub(began.elapsed()).min(PATIENCE.0);
             // Biased: an answer that is there beats the timer; the timer can't starve, since each call ends once.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
                 () = tokio::time::sleep(left), if !others.is_empty() => {
                     if self.patience() > began.elapsed() {
-                        // More blocks came to share the line.
                         continue;
                     }
                     for node in &silent {
                         self.cluster.suspect(*node);
+                        self.overdue.lock().insert(*node, Instant::now());
                     }
                     silent.extend(&others);
                     calls.extend(others.drain(..).map(send));
@@ -194,7 +218,7 @@ impl Relay {
                 }
             }
         }
-        self.usual.call_took(began.elapsed() / self.sharing(), self.cluster.env().now());
+        self.took(began.elapsed());
         if !passed {
             silent.extend(&others);
             calls.extend(others.drain(..).map(send));

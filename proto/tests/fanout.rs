@@ -43,6 +43,8 @@ enum Manner {
     At(Box<ActiveLayout>),
     /// Is not ready so many times.
     Behind(usize),
+    /// Behind a thin line: blocks take long, nothing else does.
+    Thin,
     /// Knows no relaying of blocks yet.
     Earlier,
     /// Has no room to pass blocks on.
@@ -78,6 +80,9 @@ impl Node {
             return Err(RpcError::remote(RemoteCode::Unsupported, "what?"));
         }
         self.blocks.lock().unwrap().push(pass);
+        if matches!(manner, Manner::Thin) {
+            tokio::time::sleep(Duration::from_secs(8)).await;
+        }
         match manner {
             Manner::Silent => std::future::pending().await,
             Manner::Conflict => Err(RpcError::remote(RemoteCode::Conflict, "no")),
@@ -125,7 +130,12 @@ impl Handler for Node {
             Manner::At(layout) if epoch < layout.epoch => {
                 return Err(RpcError::StaleEpoch { layout: codec::encode(&*layout).into() });
             }
-            Manner::Well | Manner::At(_) | Manner::Behind(0) | Manner::Earlier | Manner::Full => {}
+            Manner::Well
+            | Manner::At(_)
+            | Manner::Behind(0)
+            | Manner::Earlier
+            | Manner::Full
+            | Manner::Thin => {}
             Manner::Behind(left) => {
                 self.set(Manner::Behind(left - 1));
                 return Err(not_ready());
@@ -339,6 +349,24 @@ async fn put_block(relay: &Relay, nodes: &[Arc<Node>]) -> Vec<Vec<bool>> {
     soon(relay.put(Hash([1; 32]), reference, Bytes::from(vec![0; 1000]))).await.unwrap();
     tokio::time::sleep(Duration::from_millis(1)).await;
     nodes.iter().map(|node| std::mem::take(&mut *node.blocks.lock().unwrap())).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thin_line_is_waited_for_once() {
+    for thin in 0..3 {
+        let (cluster, nodes) = cluster().await;
+        write(&cluster).await.unwrap();
+        let relay = Relay::new(cluster.clone(), BlockRelay::Always, Arc::new(LateCalls::new(1 << 20)));
+        put_block(&relay, &nodes).await;
+        nodes[thin].set(Manner::Thin);
+        let began = tokio::time::Instant::now();
+        for _ in 0..20 {
+            put_block(&relay, &nodes).await;
+            write(&cluster).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert!(began.elapsed() < Duration::from_millis(700), "node {thin}: {:?}", began.elapsed());
+    }
 }
 
 #[tokio::test(start_paused = true)]
