@@ -529,7 +529,7 @@ impl Volume {
                 if !fits || (location.len as usize) < self.config.punch_from {
                     return Ok(fits);
                 }
-                // An index from a snapshot names blocks that were deleted since.
+                // An index from a snapshot names blocks that were deleted since. By name: an open file would outlive its own deletion.
                 match self.disk.open(&segment_path(segment), Access::Read) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
                     file => Ok(!file?.is_hole(end.midpoint(offset.into()))),

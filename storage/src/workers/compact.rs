@@ -12,7 +12,7 @@ use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for
 use super::pull::reading;
 use super::stretch::Stretch;
 use super::{Background, Next, Report, Worker, WorkerError};
-use crate::blocks::{DiskId, Location, SegmentUsage};
+use crate::blocks::{DiskId, Location};
 use crate::meta::Space;
 use crate::node::Node;
 use async_trait::async_trait;
@@ -43,19 +43,28 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The worker.
 #[derive(Default)]
-pub struct Compaction(Mutex<BTreeMap<(DiskId, u32), Duration>>);
+pub struct Compaction {
+    /// Segments that could not be compacted, and until when they are left alone.
+    skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
+    /// A step copies one stretch of it. A node that stops in between begins anew.
+    begun: Mutex<Option<Chosen>>,
+}
 
 /// Asks for a round over every segment with dead bytes, however few.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
 
-/// A segment to be compacted.
-#[derive(Clone, Copy, Debug)]
+/// A segment to be compacted, and how far that has come.
 struct Chosen {
     disk: DiskId,
     segment: u32,
-    usage: SegmentUsage,
+    /// Where the next stretch begins.
+    offset: u64,
+    /// What was live before it.
+    blocks: Vec<Hash>,
+    /// Whether anything before it could not be read.
+    damaged: bool,
 }
 
 #[async_trait]
@@ -72,6 +81,10 @@ impl Worker for Compaction {
         let node = &background.node;
         if node.rows.plane().is_err() || !node.blocks.store.is_counted() {
             return Ok(Next::After(IDLE));
+        }
+        let begun = self.begun.lock().take();
+        if let Some(chosen) = begun {
+            return self.go_on(background, chosen, report).await;
         }
         let now_ms = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
@@ -91,26 +104,31 @@ impl Worker for Compaction {
             }
             return Ok(Next::After(IDLE));
         };
-        match compact(background, chosen).await {
-            Ok(moved) => {
-                report.count(1, moved);
-                Ok(Next::Again)
-            }
-            Err(error) => {
-                // The others are not held up by it.
-                self.0.lock().insert((chosen.disk, chosen.segment), node.env.now() + SKIP_TIME);
-                Err(error)
-            }
-        }
+        self.go_on(background, chosen, report).await
     }
 }
 
 impl Compaction {
+    async fn go_on(
+        &self,
+        background: &Arc<Background>,
+        chosen: Chosen,
+        report: &Report,
+    ) -> Result<Next, WorkerError> {
+        let segment = (chosen.disk, chosen.segment);
+        let rest = compact_stretch(background, chosen, report).await.inspect_err(|_| {
+            // The others are not held up by it.
+            self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
+        })?;
+        *self.begun.lock() = rest;
+        Ok(Next::Again)
+    }
+
     /// The segment with the largest share of dead bytes, if there is one to be compacted.
     async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<Chosen> {
         let node = &background.node;
         let now = node.env.now();
-        self.0.lock().retain(|_, until| *until > now);
+        self.skipped.lock().retain(|_, until| *until > now);
         let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
         let mut best: Option<(u64, Chosen)> = None;
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
@@ -127,10 +145,13 @@ impl Compaction {
                     (true, true) => dead > HEADER_BYTES,
                     (false, _) => dead > HEADER_BYTES || all_dead,
                 };
-                let skipped = self.0.lock().contains_key(&(disk.disk, segment));
+                let skipped = self.skipped.lock().contains_key(&(disk.disk, segment));
                 let better = best.as_ref().is_none_or(|(most, _)| share > *most);
                 if worth && share >= least && !skipped && better {
-                    best = Some((share, Chosen { disk: disk.disk, segment, usage }));
+                    best = Some((
+                        share,
+                        Chosen { disk: disk.disk, segment, offset: 0, blocks: Vec::new(), damaged: false },
+                    ));
                 }
             }
         }
@@ -138,26 +159,29 @@ impl Compaction {
     }
 }
 
-/// Compacts one segment; returns the bytes copied.
-async fn compact(background: &Arc<Background>, chosen: Chosen) -> Result<u64, WorkerError> {
+/// Copies the next stretch of a segment, and removes the segment after the last. What is left to do.
+async fn compact_stretch(
+    background: &Arc<Background>,
+    chosen: Chosen,
+    report: &Report,
+) -> Result<Option<Chosen>, WorkerError> {
     let node = &background.node;
-    let Chosen { disk, segment, usage } = chosen;
-    node.blocks.store.seal(disk, segment).await?;
-    wait_for_puts(node).await?;
-    let (mut blocks, mut copied, mut damaged) = (Vec::new(), 0, false);
-    let mut next = Some(0);
-    while let Some(offset) = next {
-        let began = node.env.now();
-        let bytes = if node.is_in_use() { STRETCH_IN_USE } else { STRETCH };
-        let records = node.blocks.store.scan_segment(disk, segment, offset)?;
-        let stretch = reading(node, move |node| Ok(Stretch::read(node, records, bytes)?)).await?;
-        (next, damaged) = (stretch.next, damaged || stretch.damaged);
-        blocks.extend(stretch.live.iter().map(|(block, _)| *block));
-        copied += copy(background, stretch.live).await?;
-        if next.is_some() && node.is_in_use() {
-            let tranquility = background.workers.get(NAME).map_or(0, |slot| slot.tranquility());
-            tokio::time::sleep(node.env.now().saturating_sub(began) * tranquility).await;
-        }
+    let Chosen { disk, segment, offset, mut blocks, damaged } = chosen;
+    if offset == 0 {
+        seal(node, disk, segment).await?;
+    }
+    let bytes = if node.is_in_use() { STRETCH_IN_USE } else { STRETCH };
+    let records = node.blocks.store.scan_segment(disk, segment, offset)?;
+    let stretch = reading(node, move |node| Ok(Stretch::read(node, records, bytes)?)).await?;
+    let damaged = damaged || stretch.damaged;
+    blocks.extend(stretch.live.iter().map(|(block, _)| *block));
+    report.count(0, copy(background, stretch.live).await?);
+    if let Some(offset) = stretch.next {
+        return Ok(Some(Chosen { disk, segment, offset, blocks, damaged }));
+    }
+    if offset > 0 {
+        // A disk that was away between two steps has gone on with its last segment.
+        seal(node, disk, segment).await?;
     }
     let is_counted_live =
         node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
@@ -165,7 +189,7 @@ async fn compact(background: &Arc<Background>, chosen: Chosen) -> Result<u64, Wo
         // Headers may be unreadable of blocks that the index has here, or zeros that look like a hole.
         let rest = entries_in_segment(node, disk, segment).await?;
         blocks.extend(rest.iter().map(|(block, _)| *block));
-        copied += copy(background, rest).await?;
+        report.count(0, copy(background, rest).await?);
     }
     if still_named(node, disk, segment, blocks).await? {
         return Err(WorkerError::Other(format!("blocks still lie in segment {segment} of disk {disk}")));
@@ -174,9 +198,15 @@ async fn compact(background: &Arc<Background>, chosen: Chosen) -> Result<u64, Wo
     let engine = node.rows.engine.clone();
     reading(node, move |_| Ok(engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;
-    let freed = usage.file_bytes;
-    tracing::debug!(%disk, segment, freed, copied, "a file of packed blocks was compacted");
-    Ok(copied)
+    report.count(1, 0);
+    tracing::debug!(%disk, segment, "a file of packed blocks was compacted");
+    Ok(None)
+}
+
+/// Afterwards no new index entry names the segment.
+async fn seal(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
+    node.blocks.store.seal(disk, segment).await?;
+    wait_for_puts(node).await
 }
 
 /// Moves blocks to the end of their disk's packed blocks; returns the bytes copied.

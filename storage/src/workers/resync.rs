@@ -85,7 +85,7 @@ struct State {
     /// The nodes that read ahead for this one, and what they have read last.
     sources: Vec<Source>,
     ahead: Vec<Task>,
-    /// Whether they were asked to since the last pass in which there was nothing to read ahead.
+    /// Whether the others were asked to read ahead in this pass over the queue.
     has_read_ahead: bool,
 }
 

@@ -9,6 +9,7 @@
 
 use super::block_copies::{entries_in_segment, remove_unnamed, verify};
 use super::pull::reading;
+use super::stretch::Stretch;
 use super::{Background, Next, Report, Worker, WorkerError, block_scan};
 use crate::blocks::format::{plain_hash, record_size};
 use crate::blocks::{DiskId, Location, Place, ScanItem, SegmentUsage};
@@ -358,32 +359,14 @@ fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<Found, 
     };
     let offset = if segment == position.segment { position.offset } else { 0 };
     let Ok(records) = node.blocks.store.scan_segment(disk, segment, offset) else { return Ok(found) };
-    found.position = Position { segment, offset, ..position };
-    for item in records {
-        match item {
-            ScanItem::Block { hash, location } => {
-                let size = record_size(location.len as usize);
-                found.bytes += size;
-                found.blocks += 1;
-                if entry(node, &hash)? == Some(location) {
-                    found.live = (found.live.0 + 1, found.live.1 + size);
-                }
-                if let Place::Packed { offset, .. } = location.place {
-                    found.position.offset = u64::from(offset) + size;
-                }
-            }
-            ScanItem::Damaged { bytes, .. } => {
-                found.bytes += bytes;
-                found.damaged.insert(segment);
-            }
-        }
-        if found.bytes >= STEP_BYTES {
-            return Ok(found);
-        }
-    }
-    found.segment_done = Some(segment);
-    found.position.segment = segment.saturating_add(1);
-    found.position.offset = 0;
+    let stretch = Stretch::read(node, records, STEP_BYTES)?;
+    let live_bytes = stretch.live.iter().map(|(_, location)| record_size(location.len as usize)).sum();
+    (found.bytes, found.blocks) = (stretch.bytes, stretch.records);
+    found.live = (stretch.live.len() as u64, live_bytes);
+    found.damaged.extend(stretch.damaged.then_some(segment));
+    found.segment_done = stretch.next.is_none().then_some(segment);
+    (found.position.segment, found.position.offset) =
+        stretch.next.map_or((segment.saturating_add(1), 0), |offset| (segment, offset));
     Ok(found)
 }
 

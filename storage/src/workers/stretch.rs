@@ -15,6 +15,8 @@ const MAX_BLOCKS: usize = 1024;
 pub(super) struct Stretch {
     /// The records that the index names.
     pub(super) live: Vec<(Hash, Location)>,
+    /// All records, dead ones too.
+    pub(super) records: u64,
     pub(super) bytes: u64,
     /// Whether anything could not be read.
     pub(super) damaged: bool,
@@ -27,10 +29,15 @@ impl Stretch {
     pub(super) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
         let mut stretch = Self::default();
         for item in records {
-            let ScanItem::Block { hash, location } = item else {
-                stretch.damaged = true;
-                continue;
+            let (hash, location) = match item {
+                ScanItem::Block { hash, location } => (hash, location),
+                ScanItem::Damaged { bytes, .. } => {
+                    stretch.damaged = true;
+                    stretch.bytes += bytes;
+                    continue;
+                }
             };
+            stretch.records += 1;
             let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
             if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
                 stretch.live.push((hash, location));
