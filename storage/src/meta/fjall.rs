@@ -72,7 +72,7 @@ impl Config {
         Self {
             path: path.into(),
             cache_bytes: 16 << 20,
-            memtable_bytes: 24 << 20,
+            memtable_bytes: 32 << 20,
             journal_bytes: 128 << 20,
             workers: 3,
         }
@@ -90,14 +90,15 @@ impl Config {
         self
     }
 
-    /// The busy keyspaces share three quarters, the others the rest.
+    /// The busy keyspaces share seven eighths, the others the rest. Writing a buffer out takes a dozen syncs however small it is: on a
+    /// hard disk a fifth of a second, for half of which the keyspace is locked.
     fn memtable_of(&self, space: Space) -> u64 {
         let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
         let others = Space::COUNT as u64 - busy;
         let share = if space.is_busy() {
-            self.memtable_bytes * 3 / 4 / busy
+            self.memtable_bytes * 7 / 8 / busy
         } else {
-            self.memtable_bytes / 4 / others
+            self.memtable_bytes / 8 / others
         };
         share.max(64 << 10)
     }
@@ -282,7 +283,7 @@ impl Engine for FjallEngine {
     }
 
     fn compact(&self, space: Space) -> Result<(), MetaError> {
-        // The engine looks for such states whenever it begins to write a buffer out, of any keyspace.
+        // The engine lets go of states that nobody reads whenever it begins to write a buffer out, of any keyspace.
         let move_on = || {
             self.commit(upkeep::marks(&[Space::Node]), false)?;
             upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))

@@ -89,6 +89,9 @@ impl Space {
             Self::Table(TableId::Object | TableId::BlockRef | TableId::Part)
                 | Self::Detail
                 | Self::BlockIndex
+                | Self::Fingerprint
+                | Self::Counters
+                | Self::Queue
         )
     }
 }
