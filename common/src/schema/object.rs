@@ -17,9 +17,7 @@ pub type Headers = Vec<(String, String)>;
 
 /// The partition key of one index shard of a bucket: objects, uploads and parts live under it.
 pub fn index_partition_key(bucket: &BucketId, shard: u16) -> Vec<u8> {
-    let mut key = bucket.0.to_vec();
-    key.extend_from_slice(&shard.to_be_bytes());
-    key
+    [&bucket.0[..], &shard.to_be_bytes()].concat()
 }
 
 /// The index shard of an object key in a bucket with `shards` shards (a power of two).

@@ -220,7 +220,7 @@ pub(crate) async fn receive(
         check_length(size, checks.length)?;
         while !piece.is_empty() {
             if filling.as_ref().is_some_and(Filling::is_full) {
-                receiver.send(filling.take(), false).await?;
+                Box::pin(receiver.send(filling.take(), false)).await?;
             }
             let mut block = match filling.take() {
                 Some(block) => block,
@@ -289,7 +289,7 @@ impl<'a> Receiver<'a> {
                     return piece;
                 }
             }
-            self.renew().await?;
+            Box::pin(self.renew()).await?;
         }
     }
 
@@ -391,11 +391,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// The body has ended: keeps it whole if small, else sends the rest and waits until all is durable.
-    async fn finish(
-        mut self,
-        size: u64,
-        last: Option<Filling<'_>>,
-    ) -> Result<(Digests, Content), DomainError> {
+    async fn finish(self, size: u64, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
             envelope.drain(..block::OVERHEAD);
@@ -403,6 +399,11 @@ impl<'a> Receiver<'a> {
             digesting.update(&envelope);
             return Ok((digesting.finish(), Content::Inline(envelope)));
         }
+        // Boxed, so that small bodies carry no room for it.
+        Box::pin(self.finish_blocks(last)).await
+    }
+
+    async fn finish_blocks(mut self, last: Option<Filling<'_>>) -> Result<(Digests, Content), DomainError> {
         if self.target.whole
             && self.entries.is_empty()
             && let Some(filling) = last

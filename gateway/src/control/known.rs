@@ -16,11 +16,13 @@ pub struct Settings {
     pub row: SettingsRow,
     /// What they say of who may use the bucket, once somebody has asked.
     rules: OnceLock<Result<Arc<Rules>, String>>,
+    /// Every write asks for it.
+    keeps: OnceLock<Keeps>,
 }
 
 impl From<SettingsRow> for Settings {
     fn from(row: SettingsRow) -> Self {
-        Self { row, rules: OnceLock::new() }
+        Self { row, rules: OnceLock::new(), keeps: OnceLock::new() }
     }
 }
 
@@ -31,6 +33,13 @@ impl Settings {
     }
 
     pub fn keeps(&self) -> Result<Keeps, DomainError> {
+        match self.keeps.get() {
+            Some(keeps) => Ok(*keeps),
+            None => self.read_keeps().map(|keeps| *self.keeps.get_or_init(|| keeps)),
+        }
+    }
+
+    fn read_keeps(&self) -> Result<Keeps, DomainError> {
         if self.row.document(ObjectLock::NUMBER).is_some() {
             // Whatever another gateway has set at the same moment.
             return Ok(Keeps::Versions);

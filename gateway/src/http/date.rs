@@ -8,7 +8,9 @@ use jiff::tz::TimeZone;
 
 /// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are cut off. Moments past the year 9999 read as its end.
 pub fn http(millis: u64) -> String {
-    format(millis, "%a, %d %b %Y %H:%M:%S GMT")
+    jiff::fmt::rfc2822::DateTimePrinter::new()
+        .timestamp_to_rfc9110_string(&moment(millis))
+        .unwrap_or_default()
 }
 
 /// `19941106T084937Z`, as in `x-amz-date`.
@@ -16,12 +18,12 @@ pub fn amz(secs: u64) -> String {
     format(secs.saturating_mul(1000), "%Y%m%dT%H%M%SZ")
 }
 
+fn moment(millis: u64) -> Timestamp {
+    i64::try_from(millis).ok().and_then(|m| Timestamp::from_millisecond(m).ok()).unwrap_or(Timestamp::MAX)
+}
+
 fn format(millis: u64, pattern: &str) -> String {
-    let moment = i64::try_from(millis)
-        .ok()
-        .and_then(|m| Timestamp::from_millisecond(m).ok())
-        .unwrap_or(Timestamp::MAX);
-    strtime::format(pattern, &moment.to_zoned(TimeZone::UTC)).unwrap_or_default()
+    strtime::format(pattern, &moment(millis).to_zoned(TimeZone::UTC)).unwrap_or_default()
 }
 
 /// Reads `19941106T084937Z`: seconds since the epoch.

@@ -89,6 +89,8 @@ impl Prepared<'_> {
 impl Objects {
     /// Writes a version's row, with `others` (made for its stamp) in the same transaction. `fresh` makes the version
     /// id of a retry.
+    ///
+    /// What a plain write does not need is boxed: this future is moved several times, with room for all that it might await.
     #[tracing::instrument(level = "debug", name = "object insert", skip_all)]
     pub(crate) async fn commit(
         &self,
@@ -141,8 +143,10 @@ impl Objects {
                 Some(self.blocks.store_sealed(prepared.version.id, &prepared.owner, sealed).await?);
         }
         match write {
-            Write::If(write) => self.commit_if(&mut prepared, *write, Vec::new(), &fresh, &others).await?,
-            Write::OnTop => self.commit_on_top(&mut prepared, &fresh, &others).await?,
+            Write::If(write) => {
+                Box::pin(self.commit_if(&mut prepared, *write, Vec::new(), &fresh, &others)).await?;
+            }
+            Write::OnTop => Box::pin(self.commit_on_top(&mut prepared, &fresh, &others)).await?,
             Write::Plain(floor) => {
                 let mut repeats = Repeats::new(&self.rows);
                 while let Err(error) = self.commit_plain(&mut prepared, floor, &fresh, &others).await {
@@ -186,7 +190,7 @@ impl Objects {
         if burnt || prepared.referred.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
             prepared.version.id = fresh();
             if let Some(referred) = &mut prepared.referred {
-                self.blocks.adopt_again(prepared.version.id, &prepared.owner, referred).await?;
+                Box::pin(self.blocks.adopt_again(prepared.version.id, &prepared.owner, referred)).await?;
             }
         }
         Ok(())
@@ -208,10 +212,13 @@ impl Objects {
             match self.rows.store.put_rows(place, stamp, prepared.rows(stamp, others(stamp))).await? {
                 Put::Done => return Ok(()),
                 Put::Outdated { newest, tried: Some(tried) } => {
-                    return match self.rows.carry_on(read, newest, tried).await? {
-                        Some(write) => self.commit_if(prepared, write, Vec::new(), fresh, others).await,
-                        None => Ok(()),
+                    let carry_on = async {
+                        let Some(write) = self.rows.carry_on(read, newest, tried).await? else {
+                            return Ok(());
+                        };
+                        self.commit_if(prepared, write, Vec::new(), fresh, others).await
                     };
+                    return Box::pin(carry_on).await;
                 }
                 Put::Outdated { newest, tried: None } => floor = floor.max(newest),
             }

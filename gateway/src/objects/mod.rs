@@ -100,11 +100,12 @@ impl Objects {
         condition: Option<Condition>,
         keeps: Keeps,
     ) -> Result<Option<ConditionalWrite>, DomainError> {
-        let read = row::read_object(bucket, key);
+        let read = || row::read_object(bucket, key);
+        // Boxed, so that plain writes carry no room for these.
         match condition {
-            Some(condition) => self.rows.write_if(read, key, condition).await.map(Some),
+            Some(condition) => Box::pin(self.rows.write_if(read(), key, condition)).await.map(Some),
             None if keeps == Keeps::Nothing => Ok(None),
-            None => self.rows.write_over(read, key).await.map(Some),
+            None => Box::pin(self.rows.write_over(read(), key)).await.map(Some),
         }
     }
 }

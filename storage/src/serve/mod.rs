@@ -60,12 +60,14 @@ macro_rules! answers {
     ($($module:ident { $($message:ident => $function:ident,)* })*) => {
         impl Service {
             async fn dispatch(&self, call: Incoming) -> Answer {
-                match call.method {
-                    $($(message::$module::$message::METHOD => self.$function(self.admit(call)?).await,)*)*
+                // Each in a box of its size: else every call would move the room of the largest about.
+                let answer: futures::future::BoxFuture<'_, Answer> = match call.method {
+                    $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
                     other => {
-                        Err(RpcError::remote(RemoteCode::Unsupported, format!("no message has number {other}")))
+                        return Err(RpcError::remote(RemoteCode::Unsupported, format!("no message has number {other}")));
                     }
-                }
+                };
+                answer.await
             }
         }
 

@@ -183,8 +183,9 @@ impl Tables {
             queue::add(overlay, key.partition(), work, now_ms);
         }
         let live = came_live.then(|| merged.is_live());
-        store(overlay, &key, old, &merged, how != How::Merge, now_ms)?;
-        if let Some(companion) = merged.companion() {
+        let companion = merged.companion();
+        store(overlay, &key, old, merged, how != How::Merge, now_ms)?;
+        if let Some(companion) = companion {
             let how = if how == How::Merge { How::Merge } else { How::Accept };
             self.apply_decoded(overlay, how, companion, now_ms)?;
         }
@@ -214,7 +215,7 @@ impl Tables {
         if old.as_ref().is_some_and(|(old, _)| old.stamp >= floor.stamp) {
             return Ok(());
         }
-        store(overlay, &key, old, floor, false, now_ms)
+        store(overlay, &key, old, floor.clone(), false, now_ms)
     }
 
     fn is_live_at(
@@ -235,13 +236,14 @@ pub(super) fn store<R: React>(
     overlay: &mut Overlay<'_>,
     key: &RowKey,
     old: Option<(R, Stored)>,
-    new: &R,
+    new: R,
     direct: bool,
     now_ms: u64,
 ) -> Result<(), TablesError> {
-    let Parts { value, hash, detail } = stored::take_apart(new, key, direct);
     let (old_row, old_stored) = old.unzip();
-    let effects = R::react(old_row.as_ref(), new);
+    let effects = R::react(old_row.as_ref(), &new);
+    let is_live = new.is_live();
+    let Parts { value, hash, detail } = stored::take_apart(new, key, direct);
     counters::change(overlay, key.base(), effects.counts)?;
     if R::TABLE == TableId::K2vItem {
         k2v::counted(overlay, key.base(), effects.counts)?;
@@ -252,7 +254,7 @@ pub(super) fn store<R: React>(
     for work in effects.queue {
         queue::add(overlay, key.partition(), work, now_ms);
     }
-    if !new.is_live() {
+    if !is_live {
         let work = Work::Collect { table: R::TABLE, key: key.as_bytes().to_vec() };
         queue::add(overlay, key.partition(), work, now_ms);
     }

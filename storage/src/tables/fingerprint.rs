@@ -49,9 +49,7 @@ impl Fingerprint {
     }
 
     fn encode(self) -> Vec<u8> {
-        let mut out = self.sum.to_le_bytes().to_vec();
-        out.extend_from_slice(&self.rows.to_le_bytes());
-        out
+        [&self.sum.to_le_bytes()[..], &self.rows.to_le_bytes()].concat()
     }
 }
 
@@ -67,7 +65,9 @@ fn leaf_key(table: TableId, partition: u16, leaf: u16) -> Vec<u8> {
 }
 
 fn partition_prefix(table: TableId, partition: u16) -> Vec<u8> {
-    let mut key = vec![u8::from(table)];
+    // With room for a leaf's number.
+    let mut key = Vec::with_capacity(5);
+    key.push(u8::from(table));
     key.extend_from_slice(&partition.to_be_bytes());
     key
 }

@@ -55,10 +55,9 @@ fn row_hash(table: TableId, key: &[u8], short: &[u8], detail: Option<&[u8]>) -> 
 }
 
 /// Takes a row apart.
-pub(crate) fn take_apart<R: Row>(row: &R, key: &RowKey, direct: bool) -> Parts {
-    let mut short = row.clone();
-    let detail = short.detach();
-    let bytes = codec::encode(&short);
+pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts {
+    let detail = row.detach();
+    let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
     let flags = flags | if direct && governs(R::TABLE) { DIRECT } else { 0 };
