@@ -4,10 +4,12 @@ Set HAYLOFT_BIN to use other binaries, HAYLOFT_CLUSTER to a file written by `hay
 cluster (the tests that break a cluster start their own all the same).
 """
 
+import gc
 import json
 import os
 import pathlib
 import secrets
+import shutil
 import signal
 import subprocess
 import time
@@ -19,6 +21,11 @@ from playwright.sync_api import sync_playwright
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BIN = pathlib.Path(os.environ.get("HAYLOFT_BIN", ROOT / "target" / "quick"))
+# The first is the same engine without a window's bars and tabs, which take most of the time that a new page costs.
+CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+
+# The SDKs' models are millions of objects that stay; looking through them again and again takes a tenth of Python's time.
+gc.set_threshold(100_000)
 
 
 class Cluster:
@@ -142,7 +149,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="session")
 def browser():
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--no-sandbox"])
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
         yield browser
         browser.close()
 

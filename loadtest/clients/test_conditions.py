@@ -16,7 +16,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from conftest import BIN
+from conftest import BIN, wait_for
 
 MIB = 1 << 20
 
@@ -327,10 +327,11 @@ def test_a_command_is_renewed_for_and_killed_when_the_lock_is_lost(locks, s3, bu
         run.kill()
 
 
-def test_signals_reach_the_command_and_the_lock_is_given_back(locks):
-    script = "trap 'exit 5' TERM; while true; do sleep 0.1; done"
+def test_signals_reach_the_command_and_the_lock_is_given_back(locks, tmp_path):
+    ready = tmp_path / "ready"
+    script = f"trap 'exit 5' TERM; touch {ready}; while true; do sleep 0.1; done"
     run = subprocess.Popen(locks.words("run", "--", "sh", "-c", script), stdin=subprocess.DEVNULL)
-    time.sleep(3)
+    wait_for(ready.exists)
     run.send_signal(signal.SIGTERM)
     assert run.wait(30) == 5
     fence, _ = locks.acquire("--wait", "0s")

@@ -16,7 +16,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from conftest import BIN, Cluster, wait_for
+from conftest import BIN, Cluster, has_ended, wait_for
 from ports import free_port
 
 MIB = 1 << 20
@@ -90,7 +90,7 @@ def test_everything_killed_at_once_loses_nothing(own_cluster):
         with concurrent.futures.ThreadPoolExecutor(16) as pool:
             for n in range(16):
                 pool.submit(work, n)
-            time.sleep(2)
+            wait_for(lambda enough=len(acknowledged) + 100: len(acknowledged) > enough)
             for process in cluster.info["processes"]:
                 cluster.kill(process)
             stop.set()
@@ -240,11 +240,11 @@ def test_configuration_mistakes_are_named(own_cluster, tmp_path):
     # Another node's data directory.
     other = cluster.processes("storage")[1]
     cluster.kill(storage)
-    time.sleep(0.5)
+    wait_for(lambda: has_ended(storage["pid"]))
     theirs = pathlib.Path(cluster.info["config"][other["name"]]).read_text()
     data = re.search(r"(?m)^data_dir = .*$", theirs)[0]
     cluster.kill(other)
-    time.sleep(0.5)
+    wait_for(lambda: has_ended(other["pid"]))
     code, said = start_daemon(
         copy_config(cluster, storage, tmp_path, lambda t: re.sub(r"(?m)^data_dir = .*$", data, t))
     )

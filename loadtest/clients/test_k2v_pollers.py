@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import os
 import pathlib
 import resource
 import urllib.parse
@@ -57,7 +58,7 @@ def test_ten_thousand_pollers_wait_on_one_gateway_and_wake_up_for_one_write(own_
     async def run():
         before, turn = memory(), asyncio.Semaphore(200)
         pollers = [asyncio.create_task(poll(turn)) for _ in range(POLLERS)]
-        while len(list(files.iterdir())) < POLLERS:
+        while len(os.listdir(files)) < POLLERS:
             await asyncio.sleep(0.1)
         grown = -1
         while grown != (grown := (memory() - before) >> 20):

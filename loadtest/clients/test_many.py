@@ -16,7 +16,7 @@ import pytest
 from conftest import Cluster, wait_for
 from test_origin import fill
 
-VERSIONS = int(os.environ.get("HAYLOFT_VERSIONS", "200"))
+VERSIONS = int(os.environ.get("HAYLOFT_VERSIONS", "400"))
 # Calls of each kind that are timed.
 CALLS = max(10, VERSIONS // 50)
 OBJECTS = int(os.environ.get("HAYLOFT_EXPIRE", "500"))

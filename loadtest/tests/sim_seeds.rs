@@ -124,17 +124,14 @@ fn the_same_seed_gives_the_same_log_in_one_process() {
 #[test]
 fn the_same_seed_gives_the_same_log_in_two_processes() {
     let seconds = SECONDS.to_string();
-    let run = || {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hayloft-loadtest"));
-        let output = command.args(["sim", "--seed", "3", "--seconds", &seconds, "--print-log"]).output();
-        String::from_utf8(output.expect("the program runs").stdout).expect("a log is text")
-    };
-    let (one, other) = (run(), run());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_hayloft-loadtest"));
+    let output = command.args(["sim", "--seed", "3", "--seconds", &seconds, "--print-log"]).output();
+    let one = String::from_utf8(output.expect("the program runs").stdout).expect("a log is text");
+    let other = simulate(&options(3)).log;
     assert!(one.lines().count() > 50, "{one}");
     let differs = one.lines().zip(other.lines()).find(|(a, b)| a != b);
     assert_eq!(differs, None);
     assert_eq!(one, other);
-    assert_eq!(one, simulate(&options(3)).log, "this process gives another log");
 }
 
 /// Tries seeds from `first` on: one that is known to find it soon, so that the test is quick.

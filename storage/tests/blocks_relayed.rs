@@ -45,10 +45,15 @@ fn large_blocks_stay_in_the_page_cache_only_where_they_will_be_read() {
         let relay =
             Relay::new(cluster.client().clone(), BlockRelay::Never, Arc::new(LateCalls::new(16 << 20)));
         put_blocks(&relay, 2, 4 << 20).await;
+        // These are packed.
+        put_blocks(&relay, 3, 1 << 20).await;
         cluster
-            .until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 2)
+            .until_all("every node has every block", |node| keys(node, Space::BlockIndex).len() == 5)
             .await;
         let cached: Vec<u64> = cluster.machines.iter().map(|machine| machine.disk.cached_files()).collect();
         assert_eq!(cached, [2, 0, 0]);
+        let evicted: Vec<u64> =
+            cluster.machines.iter().map(|machine| machine.disk.evicted_bytes() >> 20).collect();
+        assert_eq!(evicted, [0, 3, 3]);
     });
 }

@@ -94,12 +94,12 @@ fn an_object_of_one_block_costs_one_sync() {
         let running = start_all(std::slice::from_ref(&machine)).await;
         put(&running[0].node, 0, 1, 300).await;
         let (before, metadata) = (disk.syncs(), machine.metadata.counts().1);
-        for n in 1..=20 {
+        for n in 1..=150 {
             put(&running[0].node, n, 1, if n % 2 == 0 { 300 } else { 9000 }).await;
         }
-        assert_eq!(disk.syncs() - before, 20);
-        // What the node does by itself may need some.
-        assert!(machine.metadata.counts().1 - metadata < 10);
+        assert_eq!(disk.syncs() - before, 150);
+        // What the node does by itself after its start needs a dozen.
+        assert!(machine.metadata.counts().1 - metadata < 50);
     });
 }
 

@@ -165,6 +165,11 @@ impl MemoryDisk {
         self.state.lock().cached_files
     }
 
+    /// Bytes of which it was told that they need not stay in memory.
+    pub fn evicted_bytes(&self) -> u64 {
+        self.state.lock().evicted_bytes
+    }
+
     /// How many operations succeeded or failed by a fault other than a crash.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
@@ -397,6 +402,10 @@ impl MemoryFile {
 }
 
 impl DiskFile for MemoryFile {
+    fn evict(&self, range: std::ops::Range<u64>) {
+        self.state.lock().evicted_bytes += range.end - range.start;
+    }
+
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.need_writable()?;
         let mut state = self.state.lock();

@@ -57,6 +57,7 @@ pub(super) struct State {
     pub(super) operations: u64,
     pub(super) syncs: u64,
     pub(super) cached_files: u64,
+    pub(super) evicted_bytes: u64,
 }
 
 /// splitmix64: small, and the same everywhere.
@@ -120,6 +121,7 @@ impl State {
             operations: 0,
             syncs: 0,
             cached_files: 0,
+            evicted_bytes: 0,
         }
     }
 
