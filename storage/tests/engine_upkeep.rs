@@ -1,11 +1,12 @@
-//! What the engine gives back of removed and overwritten data, and how long writes wait meanwhile. But for the first two, these
-//! are measurements, not checks. Run them alone, optimised:
+//! What the engine gives back of removed and overwritten data, and how long writes wait meanwhile. Those that are ignored
+//! take long, and most only measure. Run them alone, optimised:
 //! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
 
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
-use hayloft_storage::meta::{Batch, Engine, Identity, Space, View as _};
+use hayloft_storage::meta::{Batch, Engine, Identity, Space, SpaceStats, View as _};
+use hayloft_storage::workers::compact_metadata::is_worth_it;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -49,12 +50,12 @@ fn journals_go_though_nothing_is_left_of_what_they_hold() {
             batch.put(Space::Queue, n.to_be_bytes().to_vec(), value(n + round, 2000));
         });
         commit(&engine, 2000, |batch, n| batch.delete(Space::Queue, n.to_be_bytes().to_vec()));
-        engine.release_journals().unwrap();
+        engine.tidy().unwrap();
     }
     engine.compact(Space::Queue).unwrap();
     let journals = || engine.stats().journal_bytes;
     for _ in 0..200 {
-        engine.release_journals().unwrap();
+        engine.tidy().unwrap();
         if journals() <= 256 << 20 {
             break;
         }
@@ -84,6 +85,54 @@ fn the_files_that_a_compaction_replaces_are_gone_when_it_ends() {
     commit(&engine, 2000, |batch, n| batch.delete(ROWS, n.to_be_bytes().to_vec()));
     engine.compact(ROWS).unwrap();
     assert!(taken() < 1_000_000, "{} bytes", taken());
+}
+
+fn details(engine: &FjallEngine) -> SpaceStats {
+    engine.stats().spaces.into_iter().find(|stats| stats.space == Space::Detail).unwrap()
+}
+
+fn put_details(engine: &FjallEngine, numbers: std::ops::Range<u64>, step: u64, round: u64) {
+    commit(engine, numbers.end - numbers.start, |batch, n| {
+        let n = numbers.start + n;
+        batch.put(Space::Detail, (n * step).to_be_bytes().to_vec(), value(n * 4 + round, 8000));
+    });
+}
+
+/// Else the engine would delete them, under its lock.
+#[test]
+fn files_that_a_reader_kept_go_with_the_next_tidying() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(&dir);
+    let taken = || bytes_of_files(&dir.path().join("keyspaces")) / 1_000_000;
+    put_details(&engine, 0..250, 1, 0);
+    engine.compact(Space::Detail).unwrap();
+    put_details(&engine, 0..250, 1, 1);
+    let reader = engine.snapshot();
+    engine.compact(Space::Detail).unwrap();
+    drop(reader);
+    assert_eq!(taken(), 4);
+    engine.tidy().unwrap();
+    assert_eq!(taken(), 2);
+}
+
+/// The engine rewrites no file of which less than a quarter is dead.
+#[test]
+fn what_a_compaction_leaves_asks_for_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(&dir);
+    put_details(&engine, 0..250, 1, 0);
+    engine.compact(Space::Detail).unwrap();
+    put_details(&engine, 0..50, 5, 1);
+    engine.compact(Space::Detail).unwrap();
+    assert!(details(&engine).dead_bytes >= 400_000);
+    assert_eq!(details(&engine).unexamined_bytes, 0);
+    // More than a buffer holds.
+    put_details(&engine, 0..500, 1, 2);
+    let is_noticed = |_| {
+        std::thread::sleep(Duration::from_millis(10));
+        details(&engine).unexamined_bytes > 1_000_000
+    };
+    assert!((0..3000).any(is_noticed));
 }
 
 #[expect(clippy::disallowed_methods, reason = "a measurement")]
@@ -191,21 +240,27 @@ fn space_of_data_that_were_overwritten_three_times() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(&dir);
     let count = std::env::var("HAYLOFT_OVERWRITTEN").map_or(100_000, |count| count.parse().unwrap());
-    let len = 8000;
+    let ratio = || bytes_of_files(dir.path()) as f64 / (count * 8000) as f64;
     for round in 0..4 {
-        // A node does so whenever a sixth is dead.
-        if round > 1 {
-            engine.compact(Space::Detail).unwrap();
+        for first in (0..count).step_by(100_000) {
+            put_details(&engine, first..count.min(first + 100_000), 1, round);
+            engine.tidy().unwrap();
         }
-        commit(&engine, count, |batch, n| {
-            batch.put(Space::Detail, n.to_be_bytes().to_vec(), value(n * 4 + round, len));
+        let before = ratio();
+        // As a node does it, which would not let so much come together.
+        let pauses = waits(&engine, || {
+            if is_worth_it(&details(&engine), false) {
+                engine.compact(Space::Detail).unwrap();
+            }
+            engine.tidy().unwrap();
         });
+        let (after, journals) = (ratio(), engine.stats().journal_bytes >> 20);
+        println!(
+            "space for each byte: {before:.2}, then {after:.2} (journals: {journals} MiB); commits meanwhile: {pauses:?}"
+        );
     }
-    let ratio = || bytes_of_files(dir.path()) as f64 / (count * len as u64) as f64;
-    let before = ratio();
-    let pauses = waits(&engine, || engine.compact(Space::Detail).unwrap());
-    println!("space for each byte: {before:.2}, compacted {:.2}; commits beside it: {pauses:?}", ratio());
-    assert_eq!(engine.get(Space::Detail, &0u64.to_be_bytes()).unwrap().unwrap(), value(3, len));
+    assert!(ratio() <= 1.3, "{:?}", details(&engine));
+    assert_eq!(engine.get(Space::Detail, &0u64.to_be_bytes()).unwrap().unwrap(), value(3, 8000));
 }
 
 #[test]

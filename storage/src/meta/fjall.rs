@@ -23,7 +23,10 @@ use super::{
     format,
 };
 use error::engine_error;
+use files::HeldFiles;
+use upkeep::Blobs;
 mod error;
+mod files;
 mod journals;
 mod upkeep;
 
@@ -108,6 +111,9 @@ impl Config {
 pub struct FjallEngine {
     db: Database,
     spaces: Arc<Vec<Keyspace>>,
+    files: HeldFiles,
+    /// Of each keyspace, when it was last compacted.
+    examined: Vec<Mutex<Blobs>>,
     /// Keyspaces that were not there when the directory was opened.
     made: Vec<Space>,
     /// What was found damaged then.
@@ -183,9 +189,12 @@ impl FjallEngine {
         let (writing, before) = (Mutex::default(), RwLock::default());
         let (spaces, failed_mark) = (Arc::new(spaces), config.path.with_extension("failed"));
         let journal_bytes = config.journal_bytes.max(MIN_JOURNAL);
+        let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
             db,
             spaces,
+            files: HeldFiles::default(),
+            examined,
             made,
             damage,
             journal_bytes,
@@ -220,6 +229,16 @@ impl FjallEngine {
     /// An unreadable file shows as 0, and in the logs.
     fn journal_bytes(&self) -> u64 {
         self.db.journal_disk_space().unwrap_or(0)
+    }
+
+    fn release_files(&self) -> Result<(), MetaError> {
+        // The engine's own compactions drop them too.
+        self.files.hold_blobs(self.space(Space::Detail));
+        // It lets go of states that nobody reads whenever it begins to write a buffer out, of any keyspace.
+        self.files.release(&self.db, &self.spaces, || {
+            self.commit(upkeep::marks(&[Space::Node]), false)?;
+            upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
+        })
     }
 
     fn check_writable(&self) -> Result<(), MetaError> {
@@ -283,15 +302,14 @@ impl Engine for FjallEngine {
     }
 
     fn compact(&self, space: Space) -> Result<(), MetaError> {
-        // The engine lets go of states that nobody reads whenever it begins to write a buffer out, of any keyspace.
-        let move_on = || {
-            self.commit(upkeep::marks(&[Space::Node]), false)?;
-            upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
-        };
-        upkeep::compact(&self.db, self.space(space), move_on)
+        upkeep::compact(&self.db, self.space(space), &self.files, || {
+            *self.examined[space.index()].lock() = Blobs::of(self.space(space));
+            self.release_files()
+        })
     }
 
-    fn release_journals(&self) -> Result<(), MetaError> {
+    fn tidy(&self) -> Result<(), MetaError> {
+        self.release_files()?;
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());
         }
@@ -308,6 +326,7 @@ impl Engine for FjallEngine {
                 bytes: self.space(space).disk_space(),
                 removals: self.space(space).tree.tombstone_count(),
                 dead_bytes: self.space(space).fragmented_blob_bytes(),
+                unexamined_bytes: Blobs::of(self.space(space)).since(*self.examined[space.index()].lock()),
             })
             .collect();
         Stats { spaces, journal_bytes: self.journal_bytes(), memtable_bytes: self.db.write_buffer_size() }

@@ -302,7 +302,14 @@ impl Engine for MemoryEngine {
             .map(|space| {
                 let map = &state.live[space.index()];
                 let bytes = map.iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
-                SpaceStats { space, entries: map.len() as u64, bytes, removals: 0, dead_bytes: 0 }
+                SpaceStats {
+                    space,
+                    entries: map.len() as u64,
+                    bytes,
+                    removals: 0,
+                    dead_bytes: 0,
+                    unexamined_bytes: 0,
+                }
             })
             .collect();
         Stats { spaces, ..Stats::default() }

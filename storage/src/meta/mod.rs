@@ -71,8 +71,8 @@ pub trait Engine: View + 'static {
         Ok(())
     }
 
-    /// Lets go of journals that pile up though their contents stand in tables. To be called now and then.
-    fn release_journals(&self) -> Result<(), MetaError> {
+    /// Deletes files that were replaced, and journals that pile up though their contents stand in tables. To be called now and then.
+    fn tidy(&self) -> Result<(), MetaError> {
         Ok(())
     }
 
@@ -111,4 +111,6 @@ pub struct SpaceStats {
     pub removals: u64,
     /// Of `bytes`: long values that are known to be overwritten or removed.
     pub dead_bytes: u64,
+    /// How many may have died since it was last compacted; only a compaction tells.
+    pub unexamined_bytes: u64,
 }

@@ -19,9 +19,9 @@ pub const NAME: &str = "metadata compaction";
 /// Removals that make a compaction worth while, and which share of all entries.
 const REMOVALS: u64 = 10_000;
 const OF_ENTRIES: u64 = 4;
-/// The same for the bytes of overwritten data.
+/// The same for the bytes of data that may have been overwritten.
 const DEAD_BYTES: u64 = 64 << 20;
-const OF_BYTES: u64 = 6;
+const OF_BYTES: u64 = 10;
 /// Between looks.
 const LOOK: Duration = Duration::from_secs(15);
 
@@ -43,7 +43,7 @@ impl Worker for MetadataCompaction {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let engine = node.rows.engine.clone();
-        blocking(node, move || engine.release_journals()).await?;
+        blocking(node, move || engine.tidy()).await?;
         let waiting =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = waiting(tombstones::NAME) + waiting(forget::NAME) > 0;
@@ -52,6 +52,11 @@ impl Worker for MetadataCompaction {
         for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
             // All of it is written anew before the old files go.
             if !node.rows.metadata_space.has_room(stats.bytes) {
+                let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
+                if !is_asked && !is_worth_it(&known, is_removing) {
+                    // It may just have grown: nothing to tell the operator.
+                    continue;
+                }
                 let error = format!(
                     "metadata_dir has no room to compact `{}`: that may take {} bytes; free some space",
                     stats.space.name(),
@@ -67,9 +72,10 @@ impl Worker for MetadataCompaction {
     }
 }
 
-fn is_worth_it(stats: &SpaceStats, is_removing: bool) -> bool {
+/// Whether a keyspace is to be compacted. `is_removing`: more rows are about to be removed.
+pub fn is_worth_it(stats: &SpaceStats, is_removing: bool) -> bool {
     let removals = stats.removals >= REMOVALS && stats.removals * OF_ENTRIES >= stats.entries;
-    let dead = stats.dead_bytes >= DEAD_BYTES && stats.dead_bytes * OF_BYTES >= stats.bytes;
+    let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * OF_BYTES >= stats.bytes;
     (removals && !is_removing) || dead
 }
 

@@ -1,0 +1,101 @@
+//! Deletes the files that the engine has replaced, so that the engine does not.
+//!
+//! A file goes with its last handle. fjall drops its own under a lock that all reads and writes need, and gigabytes of overwritten
+//! values take a minute to delete. So a second handle of each is held here, and dropped after the engine's. What a crash leaves, the
+//! engine removes when it opens.
+
+use super::upkeep::FILE_BYTES;
+use crate::meta::MetaError;
+use fjall::{AbstractTree as _, Database, Keyspace};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::OpenOptions;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How often, and how long each time, readers of an earlier state are waited for. Then its files stay until the next time.
+const READERS: (u32, Duration) = (5, Duration::from_millis(100));
+/// After each piece of a file, so that syncs get their turn.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Handles of the engine's files.
+#[derive(Default)]
+pub(super) struct HeldFiles(Mutex<BTreeMap<PathBuf, Box<dyn Send>>>);
+
+impl HeldFiles {
+    pub(super) fn hold_tables(&self, keyspace: &Keyspace) {
+        for table in keyspace.tree.current_version().iter_tables() {
+            self.hold(&table.path, table);
+        }
+    }
+
+    pub(super) fn hold_blobs(&self, keyspace: &Keyspace) {
+        for blob in keyspace.tree.current_version().blob_files.iter() {
+            self.hold(blob.path(), blob);
+        }
+    }
+
+    fn hold(&self, path: &Path, handle: &(impl Clone + Send + 'static)) {
+        self.0.lock().entry(path.to_owned()).or_insert_with(|| Box::new(handle.clone()));
+    }
+
+    /// Deletes those that no keyspace has any more. `move_on` has the engine let go of the states that nobody reads.
+    pub(super) fn release(
+        &self,
+        db: &Database,
+        spaces: &[Keyspace],
+        move_on: impl Fn() -> Result<(), MetaError>,
+    ) -> Result<(), MetaError> {
+        let replaced = self.replaced(spaces);
+        if replaced.is_empty() {
+            return Ok(());
+        }
+        let snapshots = &db.supervisor.snapshot_tracker;
+        let now = snapshots.get();
+        for _ in 0..READERS.0 {
+            move_on()?;
+            if snapshots.get_seqno_safe_to_gc() >= now {
+                for path in replaced {
+                    let handle = self.0.lock().remove(&path);
+                    let_go(&path, handle);
+                }
+                break;
+            }
+            std::thread::sleep(READERS.1);
+        }
+        Ok(())
+    }
+
+    fn replaced(&self, spaces: &[Keyspace]) -> BTreeSet<PathBuf> {
+        let mut paths: BTreeSet<PathBuf> = self.0.lock().keys().cloned().collect();
+        for version in spaces.iter().map(|keyspace| keyspace.tree.current_version()) {
+            for table in version.iter_tables() {
+                paths.remove(table.path.as_path());
+            }
+            for blob in version.blob_files.iter() {
+                paths.remove(blob.path());
+            }
+        }
+        paths
+    }
+}
+
+/// Drops a handle of a file. If that deletes the file, its space is given back bit by bit: syncs wait while a file system
+/// frees it, and tells the disk so.
+fn let_go(path: &Path, handle: impl Sized) {
+    let file = OpenOptions::new().write(true).open(path);
+    drop(handle);
+    let shrunk = file.and_then(|file| {
+        let metadata = file.metadata()?;
+        let steps = if metadata.nlink() == 0 { metadata.len().div_ceil(FILE_BYTES) } else { 0 };
+        for step in (0..steps).rev() {
+            file.set_len(step * FILE_BYTES)?;
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
+    });
+    if let Err(error) = shrunk {
+        tracing::debug!(path = %path.display(), %error, "a file that was compacted goes all at once");
+    }
+}
