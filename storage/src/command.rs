@@ -56,6 +56,9 @@ enum Command {
     },
 }
 
+/// How long a node that has stopped waits for background work on its disks, which may take minutes and survives any crash.
+const LAST_WORK: std::time::Duration = std::time::Duration::from_secs(10);
+
 /// Runs the daemon, or what the arguments say.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
@@ -69,7 +72,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         .enable_all()
         .thread_keep_alive(std::time::Duration::from_mins(1))
         .build()?;
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         let telemetry = telemetry::init(&config.log, &config.trace, NAME)?;
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let result = match &arguments.command {
@@ -84,7 +87,9 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         };
         telemetry.shutdown(&env).await;
         result
-    })
+    });
+    runtime.shutdown_timeout(LAST_WORK);
+    result
 }
 
 async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {

@@ -118,6 +118,16 @@ async fn what_a_scan_finds_after_a_kill_stays_found() {
     }
 }
 
+/// There are 256 of them, and a sync may take seconds.
+#[tokio::test]
+async fn a_scan_syncs_no_empty_directory() {
+    let disk = MemoryDisk::new("a");
+    let store = open(&[&disk], &MemoryIndex::default());
+    let before = disk.syncs();
+    rebuild(&store);
+    assert!(disk.syncs() - before <= 2);
+}
+
 #[tokio::test]
 async fn a_disk_that_was_lost_costs_its_own_blocks_only() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];

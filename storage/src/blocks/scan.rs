@@ -265,12 +265,13 @@ impl Scan {
     }
 
     fn directory(&mut self, volume: &Arc<Volume>, dir: &str) -> io::Result<()> {
-        if volume.health().takes_deletions() && self.depth != ScanDepth::Names {
+        let entries = volume.disk.list(dir)?;
+        if !entries.is_empty() && volume.health().takes_deletions() && self.depth != ScanDepth::Names {
             // What only a killed process renamed is visible now, and must not vanish once found. (Of names alone nobody makes
             // index entries.)
             volume.disk.sync_dir(dir)?;
         }
-        for entry in volume.disk.list(dir)?.into_iter().rev() {
+        for entry in entries.into_iter().rev() {
             if self.after.as_ref().is_some_and(|after| format!("{dir}/{}", entry.name) <= *after) {
                 break;
             }
