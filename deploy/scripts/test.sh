@@ -21,9 +21,9 @@ what=${1:-all}
 [ $# -gt 0 ] && shift
 # Without jemalloc, which takes long to build: what people install has it.
 cargo_options=(--profile quick --workspace --no-default-features --locked)
-# The lints look at our crates while these are compiled: a run of their own would read everything once more. (Clippy takes its
-# arguments in this form from cargo. `cargo` without these two keeps what it built beside it.)
-export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
+export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/scripts/rustc.sh
+# Hundreds of daemons are started. Their random numbers are seeded by the kernel alone, without timing the processor for 70 ms each.
+export AWS_LC_SYS_NO_JITTER_ENTROPY=1
 
 step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
 
@@ -44,20 +44,29 @@ tidy() {
 documentation() {
     step "documentation"
     RUSTDOCFLAGS="-D warnings" cargo doc "${cargo_options[@]}" --no-deps --quiet
+    cargo test "${cargo_options[@]}" --doc --quiet
 }
 
 rust_tests() {
     step "tests"
     # More threads than cores: many tests wait for time to pass.
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} cargo test "${cargo_options[@]}" --no-fail-fast
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} cargo test "${cargo_options[@]}" --tests --no-fail-fast
+}
+
+# Of the system's Python if that will do: distributions optimise theirs, version managers don't.
+make_venv() {
+    local python=/usr/bin/python3
+    $python -c 'import ensurepip, tomllib' 2>/dev/null || python=python3
+    [ -x .venv/bin/python ] || $python -m venv .venv
 }
 
 client_tools() {
     step "tools of the client tests"
     local missing=()
-    for tool in rclone s3cmd restic chromium npm; do
+    for tool in rclone s3cmd restic npm; do
         command -v $tool >/dev/null || missing+=("$tool")
     done
+    command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)
     if [ ${#missing[@]} -gt 0 ]; then
         if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
             apt-get update -qq
@@ -67,10 +76,10 @@ client_tools() {
             exit 1
         fi
     fi
-    [ -x .venv/bin/python ] || python3 -m venv .venv
+    make_venv
     .venv/bin/pip install --quiet --disable-pip-version-check -r loadtest/clients/requirements.txt
     .venv/bin/ruff check --no-cache
-    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=/dev/null deploy/scripts/{imports,check_charts}.py
+    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py
     # The console's scripts are served as they are; only their checks need anything installed.
     npm install --silent --no-package-lock --no-audit --no-fund --prefix gateway/console
     npm run --silent check --prefix gateway/console
@@ -79,8 +88,8 @@ client_tools() {
 client_tests() {
     step "real clients"
     # More than cores: each has a cluster of its own, and waits more than it computes.
-    PYTHONDONTWRITEBYTECODE=1 .venv/bin/python -m pytest -q -p no:cacheprovider --durations=5 \
-        --numprocesses 3 --dist worksteal loadtest/clients "$@"
+    .venv/bin/python -m pytest -q -p no:cacheprovider --durations=5 \
+        --numprocesses 4 --dist worksteal loadtest/clients "$@"
 }
 
 # Runs two functions side by side. What the first says comes at the end.
@@ -105,8 +114,8 @@ all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
     # Installing waits for the network, and the build of a small change leaves a core free.
     beside checks build
-    rust_tests
-    client_tests "$@"
+    # Either alone leaves a third of the cores idle.
+    beside rust_tests client_tests "$@"
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/README.md.
@@ -171,7 +180,7 @@ moving)
     ;;
 charts)
     step "Helm chart and Nomad job"
-    [ -x .venv/bin/python ] || python3 -m venv .venv
+    make_venv
     .venv/bin/pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0 python-hcl2==8.3.0
     .venv/bin/python deploy/scripts/check_charts.py
     step "alerts"

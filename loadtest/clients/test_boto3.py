@@ -11,6 +11,7 @@ import zlib
 
 import pytest
 from botocore.exceptions import ClientError
+from filling import fill
 
 MIB = 1 << 20
 
@@ -94,11 +95,9 @@ def test_unusual_names_live_side_by_side(s3, bucket):
     assert code(error) == "KeyTooLongError"
 
 
-def test_three_thousand_keys_list_exactly(cluster, bucket):
-    s3 = cluster.client(max_pool_connections=32)
+def test_three_thousand_keys_list_exactly(cluster, s3, bucket):
     expected = sorted(f"{i % 10}/{i % 100:02}/{i:05}" for i in range(3000))
-    with concurrent.futures.ThreadPoolExecutor(32) as pool:
-        list(pool.map(lambda k: s3.put_object(Bucket=bucket, Key=k, Body=b"x"), expected))
+    fill(cluster, bucket, len(expected), lambda _: b"x", lambda n: expected[n])
     assert keys(s3, bucket) == (expected, [])
     assert keys(s3, bucket, Delimiter="/") == ([], [f"{i}/" for i in range(10)])
     assert keys(s3, bucket, Prefix="3/", Delimiter="/") == ([], [f"3/{i}3/" for i in range(10)])

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from conftest import Cluster, wait_for
-from test_origin import fill
+from filling import fill
 
 VERSIONS = int(os.environ.get("HAYLOFT_VERSIONS", "400"))
 # Calls of each kind that are timed.

@@ -2,21 +2,19 @@
 
 import concurrent.futures
 import hashlib
-import http.client
-import json
 import os
 import pathlib
 import random
 import signal
 import threading
 import time
-import urllib.parse
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError, ConnectionClosedError, EndpointConnectionError, ReadTimeoutError
 from conftest import Cluster, wait_for
+from filling import fill
 from old_stores import STORES, Minio
 
 ODD = ["a+b c%2F.txt", "grüße/ü & <b>.txt", "//x", "folder/one", "folder/two", "folder/sub/three", "empty", "zz"]
@@ -123,25 +121,6 @@ def test_a_bucket_fills_itself_while_it_is_in_use(home: Cluster, old: Cluster) -
     # Of what was deleted nothing stays behind.
     wait_for(lambda: "DeleteMarkers" not in here.list_object_versions(Bucket="photos", Prefix="f"), timeout=60)
     assert home.ctl("bucket", "origin", "status", "photos", check=False).returncode != 0
-
-
-def fill(store: Any, bucket: str, count: int, body: Callable[[int], bytes]) -> None:
-    """Puts objects by plain requests of strangers: an SDK would take most of the time."""
-    arn = f"arn:aws:s3:::{bucket}/*"
-    allow = {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": ["s3:PutObject"], "Resource": [arn]}
-    policy = json.dumps({"Version": "2012-10-17", "Statement": [allow]})
-    store.client().put_bucket_policy(Bucket=bucket, Policy=policy)
-    address = urllib.parse.urlsplit(store.s3["endpoints"][0]).netloc
-
-    def put(part: int) -> None:
-        connection = http.client.HTTPConnection(address, timeout=60)
-        for n in range(part, count, 8):
-            connection.request("PUT", f"/{bucket}/{n:07}", body=body(n), headers={"Content-Type": "text/n"})
-            answer = connection.getresponse()
-            assert answer.read() == b"" and answer.status == 200
-
-    with concurrent.futures.ThreadPoolExecutor(8) as pool:
-        list(pool.map(put, range(8)))
 
 
 class Life:

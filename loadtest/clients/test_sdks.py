@@ -118,7 +118,9 @@ def test_java_sdk_2(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
         imported = ["-importcert", "-noprompt", "-file", endpoint.certificate, "-keystore", store, "-storepass", "secret"]
         run(["keytool", *imported], endpoint.env)
         trust = [f"-Djavax.net.ssl.trustStore={store}", "-Djavax.net.ssl.trustStorePassword=secret"]
-    shown = run(["java", *trust, "-cp", "classes:jars/*", "Session"], endpoint.env, cwd=folder, timeout=120)
+    # It ends before the optimising compiler would pay.
+    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+    shown = run([*java, *trust, "-cp", "classes:jars/*", "Session"], endpoint.env, cwd=folder, timeout=120)
     assert shown == "all is as it should be\n"
 
 
