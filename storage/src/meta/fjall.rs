@@ -176,11 +176,11 @@ impl FjallEngine {
             }
             let options = || {
                 let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
-                let levels = Leveled::default().with_table_target_size(upkeep::FILE_BYTES);
+                let levels = Leveled::default().with_table_target_size(files::FILE_BYTES);
                 let options = options.compaction_strategy(Arc::new(levels));
                 let blobs = KvSeparationOptions::default()
                     .separation_threshold(BLOB_MIN)
-                    .file_target_size(upkeep::FILE_BYTES);
+                    .file_target_size(files::FILE_BYTES);
                 options.with_kv_separation((space == Space::Detail).then_some(blobs))
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);

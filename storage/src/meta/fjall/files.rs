@@ -4,7 +4,6 @@
 //! values take a minute to delete. So a second handle of each is held here, and dropped after the engine's. What a crash leaves, the
 //! engine removes when it opens.
 
-use super::upkeep::FILE_BYTES;
 use crate::meta::MetaError;
 use fjall::{AbstractTree as _, Database, Keyspace};
 use parking_lot::Mutex;
@@ -14,6 +13,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// The engine syncs the last file of a compaction under a lock that all reads and writes need, and a sync of the journal waits for any
+/// file that the disk is taking. So files are short.
+pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// How often, and how long each time, readers of an earlier state are waited for. Then its files stay until the next time.
 const READERS: (u32, Duration) = (5, Duration::from_millis(100));
 /// After each piece of a file, so that syncs get their turn.

@@ -1,7 +1,7 @@
 //! What fjall leaves undone: to give back the space of removed and overwritten values, and to let go of journals.
 
 use super::error::engine_error;
-use super::files::HeldFiles;
+use super::files::{FILE_BYTES, HeldFiles};
 use crate::meta::{Batch, MetaError, Space};
 use fjall::{AbstractTree as _, Database, Keyspace};
 use std::time::Duration;
@@ -17,9 +17,7 @@ const MAX_ROUNDS: u32 = 20;
 const LET_BE: u64 = 16;
 /// fjall holds up writes from 20 tables in the top level on, and can't merge them while it compacts everything.
 const FEW_TABLES: usize = 4;
-/// The engine syncs the last file of a compaction under a lock that all reads and writes need, and a sync of the journal waits for any
-/// file that the disk is taking. So files are short, as long as they don't get too many.
-pub(super) const FILE_BYTES: u64 = 8 << 20;
+/// Rather than more, longer ones are written.
 const MOST_TABLES: u64 = 1024;
 
 /// The values that a keyspace keeps apart from its tree, in bytes.
