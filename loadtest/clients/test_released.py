@@ -22,7 +22,9 @@ def differences(now: Any, then: Any, where: str = "") -> list[str]:
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
 def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path) -> None:
     with tarfile.open(archive) as packed:
-        packed.extractall(tmp_path, filter="data")
+        # Debian 12 has a Python without filters.
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)
+        packed.extractall(tmp_path)
     data = tmp_path / "data"
     held = json.loads((data / "held.json").read_text())
     # Started twice: the first start may migrate what it finds.
