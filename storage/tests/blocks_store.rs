@@ -34,6 +34,8 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
                     "{seed}"
                 );
             }
+            // Where syncs are slow, room was made ahead.
+            store.close();
             drop(store);
             store = open();
         }
