@@ -114,8 +114,13 @@ all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
     # Installing waits for the network, and the build of a small change leaves a core free.
     beside checks build
-    # Either alone leaves a third of the cores idle.
-    beside rust_tests client_tests "$@"
+    if [ -n "${HAYLOFT_IN_TURN:-}" ]; then
+        rust_tests
+        client_tests "$@"
+    else
+        # Either alone leaves a third of the cores idle.
+        beside rust_tests client_tests "$@"
+    fi
 }
 
 # A smoke test of the tools and of the worst: the long runs are in loadtest/README.md.

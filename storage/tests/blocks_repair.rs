@@ -179,11 +179,11 @@ async fn a_drained_disk_ends_up_empty_and_a_new_one_gets_its_share() {
     let running = start_all(std::slice::from_ref(&machine)).await;
     let node = &running[0].node;
     let (a, b) = (stats_id(node, "a").await, stats_id(node, "b").await);
-    until("the new disk has its share", async || {
-        let on_a = lying_on(node, a, &hashes).await;
-        on_a > 20 && lying_on(node, b, &hashes).await == 80 - on_a && on_a < 60
-    })
-    .await;
+    let share = hashes.iter().filter(|hash| node.blocks.store.preferred(hash) == Some(b)).count();
+    assert!((21..60).contains(&share), "{share}");
+    // All of it: here a node's workers outlive its stop, and would write beside the next.
+    until("the new disk has its share", async || lying_on(node, b, &hashes).await == share).await;
+    assert_eq!(lying_on(node, a, &hashes).await, 80 - share);
     until_has_all(node, &hashes).await;
     running.into_iter().next().unwrap().stop().await;
     machine.metadata.crash(0);

@@ -108,8 +108,12 @@ fn one_of_many_creators_wins_and_the_others_see_its_row() {
                 ends.iter().filter(|(_, o)| matches!(o.end, End::Written(_))).map(|(i, _)| *i).collect();
             assert_eq!(won.len(), 1, "round {round}: {ends:?}");
             for (_, outcome) in ends.iter().filter(|(i, _)| *i != won[0]) {
-                assert_eq!((outcome.end, value(outcome.row.as_ref())), (End::Failed, Some(won[0])));
+                assert_eq!(value(outcome.row.as_ref()), Some(won[0]));
             }
+            // Who sent a try to a node that answers late can't know whether it took effect before.
+            let count = |end| ends.iter().filter(|(_, outcome)| outcome.end == end).count();
+            assert_eq!(count(End::Failed) + count(End::Unknown), 11, "round {round}: {ends:?}");
+            assert!(count(End::Unknown) <= 3, "round {round}: {ends:?}");
             assert_eq!(read(&nodes[1]).await, Some(won[0]));
             put(&nodes[2], None, &clock()).await;
         }
