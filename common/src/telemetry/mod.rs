@@ -4,6 +4,7 @@
 //! It is called once by a program's `main`; libraries only use the `tracing` macros. Metrics
 //! ([`metric`]) belong to a node, not to the process: the simulator runs many nodes in one.
 
+pub mod libraries;
 pub mod metric;
 mod process;
 pub mod span;
@@ -20,9 +21,9 @@ use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
 use std::io::IsTerminal as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::level_filters::LevelFilter;
+use tracing::subscriber::{SetGlobalDefaultError, set_global_default};
 use tracing_subscriber::filter::{EnvFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::{SubscriberInitExt as _, TryInitError};
 use tracing_subscriber::{Layer as _, Registry, reload};
 
 /// See [`are_traces_on`].
@@ -38,7 +39,7 @@ pub enum TelemetryError {
     #[error("the log level can't change any more: {0}")]
     Ended(#[from] reload::Error),
     #[error("logging was already set up in this process: {0}")]
-    Twice(#[from] TryInitError),
+    Twice(#[from] SetGlobalDefaultError),
 }
 
 /// Keeps the export of traces going; [`Telemetry::shutdown`] sends what is left.
@@ -56,7 +57,9 @@ pub struct LogLines(reload::Handle<EnvFilter, Registry>);
 impl LogLines {
     /// Takes over another level. `RUST_LOG` still comes first.
     pub fn change(&self, log: &LogConfig) -> Result<(), TelemetryError> {
-        Ok(self.0.reload(log_filter(log, std::env::var("RUST_LOG").ok())?)?)
+        self.0.reload(log_filter(log, std::env::var("RUST_LOG").ok())?)?;
+        libraries::connect();
+        Ok(())
     }
 }
 
@@ -113,7 +116,8 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
         TRACES.store(true, Ordering::Relaxed);
         opentelemetry::global::set_text_map_propagator(TraceContextPropagator::new());
     }
-    Registry::default().with(lines.with_filter(filter)).with(spans).try_init()?;
+    set_global_default(Registry::default().with(lines.with_filter(filter)).with(spans))?;
+    libraries::connect();
     Ok(Telemetry { provider, lines: LogLines(handle) })
 }
 

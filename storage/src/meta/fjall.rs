@@ -28,6 +28,7 @@ use upkeep::Blobs;
 mod error;
 mod files;
 mod journals;
+mod spin;
 mod upkeep;
 
 use bytes::Bytes;
@@ -64,8 +65,7 @@ pub struct Config {
     pub memtable_bytes: u64,
     /// Journal on disk, in bytes, above which buffers are flushed early; at least 64 MiB.
     pub journal_bytes: u64,
-    /// Threads that flush and compact. fjall keeps the first for flushing, and lets it run in circles while there is something
-    /// to compact and all others are busy.
+    /// Threads that flush and compact. fjall keeps the first for flushing.
     pub workers: usize,
 }
 
@@ -163,6 +163,7 @@ impl FjallEngine {
         let held = hold(&config.path)?;
         let damage = journals::mend(&config.path).map_err(io_error("looking at the journals"))?;
         let failed = |e| open_error(&config.path, e);
+        spin::prevent();
         let db = Database::builder(&config.path)
             .cache_size(config.cache_bytes)
             .max_journaling_size(config.journal_bytes.max(MIN_JOURNAL))

@@ -1,0 +1,39 @@
+//! What libraries say by the crate `log` becomes lines of our log.
+
+use std::sync::OnceLock;
+use tracing::level_filters::LevelFilter;
+use tracing_log::{AsLog as _, LogTracer, log};
+
+static LISTENER: OnceLock<fn(&str)> = OnceLock::new();
+
+/// Has `listener` called with the module of whatever a library says at the level `trace`, on the thread that says it, whether it is
+/// logged or not. A process has one listener: the first.
+pub fn listen(listener: fn(&str)) {
+    LISTENER.get_or_init(|| listener);
+    connect();
+}
+
+/// To be called whenever the log level has changed.
+pub(super) fn connect() {
+    // Refused from the second time on.
+    let _ = log::set_boxed_logger(Box::new(Bridge(LogTracer::new())));
+    let level = if LISTENER.get().is_some() { LevelFilter::TRACE } else { LevelFilter::current() };
+    log::set_max_level(level.as_log());
+}
+
+struct Bridge(LogTracer);
+
+impl log::Log for Bridge {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        self.0.enabled(metadata)
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        if let (log::Level::Trace, Some(listener)) = (record.level(), LISTENER.get()) {
+            listener(record.target());
+        }
+        self.0.log(record);
+    }
+
+    fn flush(&self) {}
+}

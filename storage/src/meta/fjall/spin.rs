@@ -1,0 +1,111 @@
+//! Keeps fjall's first thread from spinning.
+//!
+//! That thread is kept for flushes: it puts each request to compact back into the queue, and takes it again at once while all others are
+//! busy. During the compaction of a whole keyspace that costs a core for minutes. fjall 3.1.13 has no setting against it but a single thread,
+//! with which writes would stand still meanwhile. The only code of ours that the loop reaches is the logger, for a line at the level `trace`
+//! in each turn, under no lock. So there it rests. The test fails if a later fjall spins without that line.
+
+use hayloft_common::telemetry::libraries;
+use std::cell::Cell;
+use std::time::Duration;
+
+/// A thread rests after so many lines, so long. A flush behind the longest queue waits for three rests.
+const REST: (u32, Duration) = (32, Duration::from_millis(4));
+
+thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });
+
+/// From now on, for all engines of this process.
+pub(super) fn prevent() {
+    libraries::listen(|module| {
+        if module == "fjall::worker_pool" {
+            LINES.set((LINES.get() + 1) % REST.0);
+            if LINES.get() == 0 {
+                std::thread::sleep(REST.1);
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+    use fjall::compaction::filter::{
+        CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict,
+    };
+    use fjall::{Database, KeyspaceCreateOptions};
+    use std::collections::BTreeSet;
+    use std::path::PathBuf;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::{Arc, Barrier};
+
+    static STALLS: AtomicBool = AtomicBool::new(true);
+    static MEET: Barrier = Barrier::new(2);
+
+    /// Holds up the first compaction from one meeting to the next.
+    struct Stall;
+
+    impl Factory for Stall {
+        fn name(&self) -> &'static str {
+            "stall"
+        }
+
+        fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+            Box::new(Self)
+        }
+    }
+
+    impl CompactionFilter for Stall {
+        fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
+            if STALLS.swap(false, Ordering::Relaxed) {
+                MEET.wait();
+                MEET.wait();
+            }
+            Ok(Verdict::Keep)
+        }
+    }
+
+    fn threads() -> BTreeSet<PathBuf> {
+        std::fs::read_dir("/proc/self/task").unwrap().flatten().map(|entry| entry.path()).collect()
+    }
+
+    /// The CPU time of fjall's among these, in hundredths of a second.
+    fn ticks(threads: &BTreeSet<PathBuf>) -> u64 {
+        let of = |thread: &PathBuf| {
+            let stat = std::fs::read_to_string(thread.join("stat")).ok()?;
+            let fields = stat.split_once("(fjall:worker) ")?.1.split(' ');
+            Some(fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>())
+        };
+        threads.iter().filter_map(of).sum()
+    }
+
+    #[test]
+    fn no_thread_spins_while_a_keyspace_is_compacted_and_written_to() {
+        prevent();
+        let (dir, others) = (tempfile::tempdir().unwrap(), threads());
+        let builder = Database::builder(dir.path()).worker_threads(3);
+        let db =
+            builder.with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(Stall)))).open().unwrap();
+        let ours = &threads() - &others;
+        let keyspace = db.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
+        let flush = || {
+            keyspace.insert("key", "value").unwrap();
+            keyspace.rotate_memtable_and_wait().unwrap();
+        };
+        flush();
+        std::thread::scope(|scope| {
+            scope.spawn(|| keyspace.major_compact().unwrap());
+            MEET.wait();
+            flush();
+            flush();
+            // Engines that other tests opened at the same moment may be counted too, until these end.
+            let rests = (0..100).any(|_| {
+                let before = ticks(&ours);
+                std::thread::sleep(Duration::from_millis(500));
+                ticks(&ours) < before + 5
+            });
+            MEET.wait();
+            assert!(rests);
+        });
+    }
+}
