@@ -7,6 +7,10 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::cell::Cell;
+
+/// A thread keeps the buffer in which it encoded up to so many bytes.
+const SHORT: usize = 16 << 10;
 
 /// A type with a stored form.
 pub trait Format: Serialize + DeserializeOwned {
@@ -36,12 +40,25 @@ pub enum CodecError {
 
 /// Encodes `value` with its format byte.
 pub fn encode<T: Format>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(128);
-    bytes.push(T::VERSION);
+    msgpack(&[T::VERSION], value)
+}
+
+/// `value` as msgpack, behind `prefix`.
+pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
+    // To copy a short value once costs less than to let its buffer grow, and leaves no room unused where it is kept.
+    thread_local!(static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
+    let mut bytes = SCRATCH.take();
+    bytes.clear();
+    bytes.extend_from_slice(prefix);
     // Writing to memory fails only for types msgpack has no form for, which tests would show at once.
     #[expect(clippy::expect_used, reason = "in-memory encoding of our own plain types cannot fail")]
-    rmp_serde::encode::write(&mut bytes, value).expect("stored types have a msgpack form");
-    bytes
+    rmp_serde::encode::write(&mut bytes, value).expect("our types have a msgpack form");
+    if bytes.len() > SHORT {
+        return bytes;
+    }
+    let exact = bytes.clone();
+    SCRATCH.set(bytes);
+    exact
 }
 
 /// Decodes what [`encode`] wrote, now or in an older release.

@@ -131,6 +131,9 @@ impl Answerer<'_> {
                 self.link.conn.fail(stream, reason.into());
                 moved = true;
             }
+            if self.link.gathers() {
+                break;
+            }
             moved |= self.link.poll_write(cx)?;
             self.sweep();
             if self.cut {

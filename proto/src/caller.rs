@@ -199,6 +199,9 @@ impl Caller {
                 self.source_failed(stream, error);
                 moved = true;
             }
+            if self.link.gathers() {
+                break;
+            }
             moved |= self.link.poll_write(cx)?;
             if self.stopping && self.calls.is_empty() && self.waiting.is_empty() {
                 return Err(LinkError::Done);

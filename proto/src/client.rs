@@ -195,7 +195,7 @@ impl Pool {
                 silent_since: None,
             };
         }
-        self.peer(id).map(|peer| peer.meter.stats()).unwrap_or_default()
+        self.inner.peers.read().get(&id).map(|peer| peer.meter.stats()).unwrap_or_default()
     }
 
     /// Tries to reconnect to a peer that is down now, not after its back-off.

@@ -254,16 +254,14 @@ impl Cluster {
         deadline: Duration,
     ) -> Result<(M::Reply, Body), RpcError> {
         let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
-        let call = async {
-            let head = message::encode_request(epoch, request);
-            let options = CallOptions { class: M::CLASS, deadline, trace: trace::current() };
-            let (head, body) = self.pool.call(node, options, M::METHOD, head, body).await?;
-            Ok((message::decode(M::NAME, &head)?, body))
-        };
-        let Some(calls) = self.calls.get() else { return call.instrument(span).await };
-        let began = self.env.now();
-        let result = call.instrument(span).await;
-        calls.note(node, M::NAME, self.env.now().saturating_sub(began), result.as_ref().err());
+        let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
+        let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
+        let head = message::encode_request(epoch, request);
+        let answer = self.pool.call(node, options, M::METHOD, head, body).instrument(span).await;
+        let result = answer.and_then(|(head, body)| Ok((message::decode(M::NAME, &head)?, body)));
+        if let Some(calls) = self.calls.get() {
+            calls.note(node, M::NAME, self.env.now().saturating_sub(began), result.as_ref().err());
+        }
         result
     }
 

@@ -19,24 +19,23 @@ impl Calls {
         Self { metrics, from: from.to_string(), of: RwLock::default() }
     }
 
-    fn of(&self, peer: NodeId, message: &'static str) -> CallMetrics {
-        if let Some(metrics) = self.of.read().get(&(peer, message)) {
-            return metrics.clone();
-        }
-        let metrics = self.metrics.of(&self.from, &peer.to_string(), message);
-        self.of.write().insert((peer, message), metrics.clone());
-        metrics
-    }
-
     /// Notes a call that ended.
     pub(crate) fn note(&self, peer: NodeId, message: &'static str, took: Duration, error: Option<&RpcError>) {
-        let metrics = self.of(peer, message);
-        metrics.requests.inc();
-        match error {
-            Some(RpcError::Timeout) => metrics.timeouts.inc(),
-            Some(RpcError::Unreachable { .. } | RpcError::Refused(_)) => metrics.errors.inc(),
-            // The peer answered, if only by refusing.
-            None | Some(_) => metrics.duration.observe(took.as_secs_f64()),
+        if let Some(metrics) = self.of.read().get(&(peer, message)) {
+            return count(metrics, took, error);
         }
+        let metrics = self.metrics.of(&self.from, &peer.to_string(), message);
+        count(&metrics, took, error);
+        self.of.write().insert((peer, message), metrics);
+    }
+}
+
+fn count(metrics: &CallMetrics, took: Duration, error: Option<&RpcError>) {
+    metrics.requests.inc();
+    match error {
+        Some(RpcError::Timeout) => metrics.timeouts.inc(),
+        Some(RpcError::Unreachable { .. } | RpcError::Refused(_)) => metrics.errors.inc(),
+        // The peer answered, if only by refusing.
+        None | Some(_) => metrics.duration.observe(took.as_secs_f64()),
     }
 }

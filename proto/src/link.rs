@@ -109,6 +109,8 @@ pub(crate) struct Link {
     decoder: Decoder,
     outbox: Outbox,
     unflushed: bool,
+    /// What is to be written has waited for more once.
+    has_gathered: bool,
     sources: HashMap<u32, SourceState>,
     pulls: FuturesUnordered<Abortable<Pull>>,
     /// Bodies whose source failed: the driver has to act.
@@ -153,6 +155,7 @@ impl Link {
             decoder: Decoder::new(limits.max_head.min(MAX_HEAD), max_data),
             outbox: Outbox::default(),
             unflushed: false,
+            has_gathered: false,
             sources: HashMap::default(),
             pulls: FuturesUnordered::new(),
             failed: Vec::new(),
@@ -303,6 +306,16 @@ impl Link {
                 Some(Err(error)) => self.failed.push((stream, error)),
             }
         }
+    }
+
+    /// Whether the tasks that are ready should have their turn before anything is written. tokio runs a task right behind the one that
+    /// woke it, so each small frame would get a write, a packet and a wake-up of the peer to itself. A call that is alone never waits.
+    pub(crate) fn gathers(&mut self) -> bool {
+        self.has_gathered = !self.has_gathered
+            && self.kind == Kind::Small
+            && self.conn.streams() > 1
+            && (1..BATCH_SMALL).contains(&self.conn.queued_bytes());
+        self.has_gathered
     }
 
     /// Writes what there is. Whether anything moved.

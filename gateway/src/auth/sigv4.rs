@@ -44,7 +44,7 @@ impl Credential {
 
     /// `20130524/us-east-1/s3/aws4_request`.
     pub fn scope(&self) -> String {
-        format!("{}/{}/{}/aws4_request", self.date, self.region, self.service)
+        [&self.date, &self.region, &self.service, "aws4_request"].join("/")
     }
 }
 
@@ -180,12 +180,9 @@ impl SigningKeys {
 impl Signed {
     /// The string to sign for a canonical request.
     pub fn new(canonical_request: Vec<u8>, request_secs: u64, credential: &Credential) -> Self {
-        let string_to_sign = format!(
-            "{ALGORITHM}\n{}\n{}\n{}",
-            date::amz(request_secs),
-            credential.scope(),
-            sha256_hex(&canonical_request)
-        );
+        let string_to_sign =
+            [ALGORITHM, &date::amz(request_secs), &credential.scope(), &sha256_hex(&canonical_request)]
+                .join("\n");
         Self { canonical_request, string_to_sign }
     }
 }

@@ -137,7 +137,7 @@ pub async fn authenticate(
         && !in_query
         && let Some(claim) = version_2_claim(request)?
     {
-        return by_version_2(config, now_secs, request, claim, keys).await;
+        return Box::pin(by_version_2(config, now_secs, request, claim, keys)).await;
     }
     let claim = match (in_header, in_query) {
         (true, true) => return Err(AuthError::TwoMechanisms),

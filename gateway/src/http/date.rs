@@ -4,7 +4,7 @@
 pub use hayloft_common::date::write_iso as iso;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone};
 
 /// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are cut off. Moments past the year 9999 read as its end.
 pub fn http(millis: u64) -> String {
@@ -15,15 +15,16 @@ pub fn http(millis: u64) -> String {
 
 /// `19941106T084937Z`, as in `x-amz-date`.
 pub fn amz(secs: u64) -> String {
-    format(secs.saturating_mul(1000), "%Y%m%dT%H%M%SZ")
+    let at = Offset::UTC.to_datetime(moment(secs.saturating_mul(1000)));
+    let digits =
+        |high: i16, middle: i8, low: i8| i32::from(high) * 10_000 + i32::from(middle) * 100 + i32::from(low);
+    let (day, time) =
+        (digits(at.year(), at.month(), at.day()), digits(at.hour().into(), at.minute(), at.second()));
+    format!("{day:08}T{time:06}Z")
 }
 
 fn moment(millis: u64) -> Timestamp {
     i64::try_from(millis).ok().and_then(|m| Timestamp::from_millisecond(m).ok()).unwrap_or(Timestamp::MAX)
-}
-
-fn format(millis: u64, pattern: &str) -> String {
-    strtime::format(pattern, &moment(millis).to_zoned(TimeZone::UTC)).unwrap_or_default()
 }
 
 /// Reads `19941106T084937Z`: seconds since the epoch.

@@ -11,7 +11,8 @@ use tokio::time::{Instant, Sleep};
 /// See the module's head.
 pub(super) struct Pace {
     limit: Duration,
-    sleep: Pin<Box<Sleep>>,
+    /// Made at the first wait: most bodies never let us.
+    sleep: Option<Pin<Box<Sleep>>>,
     /// Since when we wait now.
     since: Option<Instant>,
     /// Waited before, since enough has come.
@@ -21,8 +22,7 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(limit: Duration) -> Self {
-        let sleep = Box::pin(tokio::time::sleep(limit));
-        Self { limit, sleep, since: None, waited: Duration::ZERO, moved: 0 }
+        Self { limit, sleep: None, since: None, waited: Duration::ZERO, moved: 0 }
     }
 
     /// Bytes came, or went.
@@ -43,12 +43,13 @@ impl Pace {
 
     /// To be asked while nothing moves. Ready: it has taken too long.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.limit)));
         if self.since.is_none() {
             let now = Instant::now();
             self.since = Some(now);
-            self.sleep.as_mut().reset(now + self.limit.saturating_sub(self.waited));
+            sleep.as_mut().reset(now + self.limit.saturating_sub(self.waited));
         }
-        self.sleep.as_mut().poll(cx)
+        sleep.as_mut().poll(cx)
     }
 }
 

@@ -183,8 +183,8 @@ impl Server {
                 }
                 Ok((stream, peer, Some(place))) => {
                     let tls = tls.as_ref().map(|t| t.current());
-                    let (ours, stop) = (Arc::clone(&shared), stop.clone());
-                    let kill = kill.clone();
+                    // Tokens of its own: they are looked at, under their lock, whenever the connection moves.
+                    let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
                         let serve = serve_connection(ours, stream, peer, tls, (&place, stop));
                         tokio::select! {

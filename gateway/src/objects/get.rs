@@ -107,14 +107,17 @@ impl Objects {
         check_key(key)?;
         let asked = Moment::now(&self.rows.env);
         let mut early = self.rows.store.read_row_early(read_object(bucket, key));
-        let guess = early.first().await?;
-        let prefetched = wanted.clone().and_then(|wanted| self.prefetch(guess.as_deref()?, part, wanted));
+        let first = early.first().await?;
+        let guess: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
+        let prefetched = wanted.clone().and_then(|wanted| self.prefetch(guess.as_ref()?, part, wanted));
         let replies = early.quorum().await?;
         let reading = Reading::of(&bucket.row);
         let row = if self.rows.is_late(reading, asked) {
-            self.row(reading, bucket, key).await?
+            Box::pin(self.row(reading, bucket, key)).await?
+        } else if guess.is_some() && replies.lasting && replies.all.iter().all(|row| *row == first) {
+            guess
         } else {
-            self.rows.repaired(reading, asked, &replies).await?
+            Box::pin(self.rows.repaired(reading, asked, &replies)).await?
         };
         let head = match head_of(row, key, part) {
             Err(error @ DomainError::NoSuchKey { .. }) => {
@@ -126,8 +129,7 @@ impl Objects {
         Ok(OpenObject { prefetched, ..OpenObject::of(head, self.blocks.clone()) })
     }
 
-    fn prefetch(&self, row: &[u8], part: Option<u16>, wanted: Range<u64>) -> Option<Fetch> {
-        let row: ObjectRow = decode(row).ok()?;
+    fn prefetch(&self, row: &ObjectRow, part: Option<u16>, wanted: Range<u64>) -> Option<Fetch> {
         let version = row.live()?;
         let whole = match part {
             Some(number) => {

@@ -89,7 +89,8 @@ impl Rows {
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
     ) -> Result<Option<R>, DomainError> {
-        self.read_as(Reading::Plain, partition_key, sort_key).await
+        // In a box: most callers have a cache, and would move the room for this about with every request.
+        Box::pin(self.read_as(Reading::Plain, partition_key, sort_key)).await
     }
 
     /// A row as a read quorum knows it, tombstones included. 1 R; 2 if it has to be made to last.

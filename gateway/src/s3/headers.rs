@@ -117,10 +117,10 @@ pub fn to_answer(stored: &[(String, String)], query: &Query, out: &mut HeaderMap
         }
     }
     for name in CONTENT {
-        let parameter = format!("response-{name}");
-        let Some(text) = query.get(&parameter) else { continue };
+        let given = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
+        let Some((parameter, text)) = given else { continue };
         let value = HeaderValue::from_bytes(text.as_bytes())
-            .map_err(|_| S3Error::argument(&parameter, text, "The value can't stand in a header."))?;
+            .map_err(|_| S3Error::argument(parameter, text, "The value can't stand in a header."))?;
         out.insert(HeaderName::from_static(name), value);
     }
     Ok(())

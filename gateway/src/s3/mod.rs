@@ -62,8 +62,8 @@ impl S3Api {
 pub struct Asked {
     row: &'static Row,
     target: Target,
-    /// With the parameters of a presigned URL that stand for headers.
-    headers: HeaderMap,
+    /// With the parameters of a presigned URL that stand for headers, if there are any.
+    headers: Option<HeaderMap>,
 }
 
 #[async_trait]
@@ -73,9 +73,16 @@ impl Api for S3 {
 
     fn find(&self, head: &Head) -> S3Result<Asked> {
         let target = Target::of(&head.path, &head.host, self.config.root_domain.as_deref())?;
-        let mut headers = head.headers.clone();
-        hoist(&head.hoisted, &mut headers)?;
-        let row = route::route(&head.method, target.level(), &head.query, &headers)?;
+        let mut headers = None;
+        if !head.hoisted.is_empty() {
+            hoist(&head.hoisted, headers.insert(head.headers.clone()))?;
+        }
+        let row = route::route(
+            &head.method,
+            target.level(),
+            &head.query,
+            headers.as_ref().unwrap_or(&head.headers),
+        )?;
         if target.level() == Level::Object && target.bucket.is_empty() {
             return Err(S3Error::new(Code::InvalidBucketName, "The specified bucket is not valid."));
         }
@@ -94,12 +101,12 @@ impl Api for S3 {
     async fn run(&self, request: Accepted<Asked>) -> S3Result<S3Response> {
         let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
         let Asked { row, target: Target { bucket, object }, headers } = asked;
-        let operation = &row.operation;
+        let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
         strict::check(operation, &headers, self.config.disks_are_encrypted)?;
         self.config.unknown.check(operation, &headers, &head.query)?;
         let url = match &self.config.auth.public {
             Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
-            None => format!("{}://{}{}", if info.tls { "https" } else { "http" }, head.host, head.path),
+            None => [if info.tls { "https://" } else { "http://" }, &head.host, &head.path].concat(),
         };
         let (query, body) = (head.query, body.into());
         let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);

@@ -32,6 +32,7 @@ use hayloft_proto::message::table::{
     RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply,
 };
 use hayloft_proto::relay::Relay;
+use serde_bytes::ByteBuf;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -167,10 +168,6 @@ fn holds_none(error: &RpcError) -> Option<ReadRowReply> {
     is_unreadable.then_some(ReadRowReply { row: None })
 }
 
-fn row_of(reply: &ReadRowReply) -> StoredRow {
-    reply.row.as_ref().map(|row| row.to_vec())
-}
-
 /// A quorum's replies to `message`, whose partition key has this place.
 async fn read<M: Message>(
     cluster: &Arc<Cluster>,
@@ -191,12 +188,14 @@ struct Early {
 impl EarlyRow for Early {
     async fn first(&mut self) -> Result<StoredRow, StoreError> {
         let (_, reply) = self.read.first().await.map_err(failed)?;
-        Ok(row_of(reply))
+        Ok(reply.row.as_ref().map(|row| row.to_vec()))
     }
 
     async fn quorum(self: Box<Self>) -> Result<Replies<StoredRow>, StoreError> {
         let replies = self.read.quorum().await.map_err(failed)?;
-        Ok(self.asked.replies(replies.iter().map(|(_, reply)| row_of(reply)).collect()))
+        Ok(self
+            .asked
+            .replies(replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect()))
     }
 }
 

@@ -68,10 +68,7 @@ pub fn decode_request<M: Message>(bytes: &[u8]) -> Result<Head<M>, MessageError>
 
 /// Encodes a reply.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let mut out = Vec::with_capacity(128);
-    #[expect(clippy::expect_used, reason = "in-memory encoding of our own plain types cannot fail")]
-    rmp_serde::encode::write(&mut out, value).expect("messages have a msgpack form");
-    out.into()
+    hayloft_common::codec::msgpack(&[], value).into()
 }
 
 /// Reads a reply; `what` names it in errors.

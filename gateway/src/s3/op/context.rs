@@ -208,7 +208,7 @@ pub(super) fn set(headers: &mut HeaderMap, name: &'static str, value: &str) {
 }
 
 pub(super) fn set_etag(headers: &mut HeaderMap, etag: &str) {
-    set(headers, "etag", &format!("\"{etag}\""));
+    set(headers, "etag", &["\"", etag, "\""].concat());
 }
 
 /// `x-amz-checksum-…` and its type. `parts`: of a multipart object.

@@ -14,6 +14,7 @@ use futures::StreamExt as _;
 use hayloft_common::schema::{Checksum, ChecksumKind};
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Response, StatusCode};
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
     let open = match cx.version(&bucket).await? {
         None => objects.open_at(&bucket, key, part, wanted).await,
-        Some(name) => objects.open_version(&bucket, key, name, part).await,
+        Some(name) => Box::pin(objects.open_version(&bucket, key, name, part)).await,
     };
     let open = match open {
         Ok(open) => open,
@@ -92,8 +93,9 @@ fn prepare(cx: &Context) -> S3Result<Option<u16>> {
 
 /// The conditions of a request that reads.
 pub(super) fn conditions(headers: &HeaderMap, prefix: &str) -> S3Result<Conditions> {
-    let name = |end: &str| format!("{prefix}{end}");
-    let text = |end: &str| text_of(headers, &name(end)).map(|t| t.map(str::to_owned));
+    let name =
+        |end: &'static str| if prefix.is_empty() { Cow::from(end) } else { [prefix, end].concat().into() };
+    let text = |end| text_of(headers, &name(end)).map(|t| t.map(str::to_owned));
     Ok(Conditions {
         if_match: text("if-match")?,
         if_none_match: text("if-none-match")?,
@@ -109,7 +111,8 @@ fn answer_head(
     head: &ObjectHead,
 ) -> S3Result<(S3Response, Option<std::ops::Range<u64>>)> {
     let version = &head.version;
-    let mut headers = HeaderMap::new();
+    // With room for those that every answer gets.
+    let mut headers = HeaderMap::with_capacity(12);
     set_etag(&mut headers, &version.etag);
     set(&mut headers, "last-modified", &date::http(version.modified_ms));
     let modified_secs = version.modified_ms / 1000;
