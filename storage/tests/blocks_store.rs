@@ -358,13 +358,47 @@ async fn an_unmounted_disk_is_not_taken_for_a_new_one() {
     assert_eq!(store.stats().await.unwrap()[0].id, id);
 }
 
+/// A store with the usual sizes, whose batches are what [`put_together`] brings.
+fn open_in_turn(disk: &MemoryDisk) -> BlockStore {
+    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
+    open_store(vec![memory(disk)], IDENTITY, config, in_turn_env(), &MemoryIndex::default()).unwrap()
+}
+
+async fn put_together(store: &BlockStore, seeds: std::ops::Range<u64>, len: usize) {
+    let puts = seeds.map(|seed| block(seed, len)).map(|(hash, envelope)| store.put(hash, envelope));
+    futures::future::try_join_all(puts).await.unwrap();
+}
+
+#[tokio::test]
+async fn puts_that_wait_together_share_one_sync() {
+    let disk = MemoryDisk::new("a");
+    let store = open_in_turn(&disk);
+    put_together(&store, 0..1, 500).await;
+    let before = disk.syncs();
+    put_together(&store, 1..31, 500).await;
+    assert_eq!(disk.syncs() - before, 1);
+}
+
+#[tokio::test]
+async fn no_zeros_are_written_for_a_small_batch_between_large_ones() {
+    let disk = MemoryDisk::new("a");
+    disk.want_room(true);
+    let store = open_in_turn(&disk);
+    put_together(&store, 0..30, 60_000).await;
+    let before = disk.used();
+    put_together(&store, 30..31, 500).await;
+    assert!(disk.used() - before < 10_000);
+    for seed in 31..35 {
+        put_together(&store, seed..seed + 1, 500).await;
+    }
+    assert!(disk.used() - before > 1 << 20);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_small_puts_share_syncs_and_concurrent_puts_of_one_hash_are_harmless() {
+async fn concurrent_puts_of_one_hash_are_harmless() {
     let (disk, index) = (MemoryDisk::new("a"), Arc::new(MemoryIndex::default()));
     let config = BlockConfig { segment_size: 1 << 20, ..small() };
     let store = open_store(vec![memory(&disk)], IDENTITY, config, Env::real(), &index).unwrap();
-    let before = disk.syncs();
-    // Polled together, so that all but the first are in the queue before the leader's first sync ends.
     let puts = (0..2000_u64).map(|i| {
         let (store, index) = (store.clone(), index.clone());
         async move {
@@ -375,8 +409,6 @@ async fn many_small_puts_share_syncs_and_concurrent_puts_of_one_hash_are_harmles
         }
     });
     futures::future::join_all(puts).await;
-    let syncs = disk.syncs() - before;
-    assert!(syncs < 1000, "{syncs} syncs for 2000 puts");
     assert_eq!(index.entries().len(), 1000);
     for (hash, _) in index.entries() {
         get(&store, &index, &hash).await;

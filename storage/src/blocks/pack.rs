@@ -60,6 +60,8 @@ const MOST_AHEAD: u64 = 16 << 20;
 const SPARE: &str = "tmp/segment";
 /// Behind larger batches none is made: there the writing itself takes the time.
 const SMALL_BATCH: usize = 1200 << 10;
+/// Nor behind so many that follow one: whoever comes first of a crowd has a batch to himself.
+const AFTER_LARGE: u8 = 2;
 
 impl<T> Default for PackQueue<T> {
     fn default() -> Self {
@@ -111,6 +113,8 @@ pub(super) struct PackWriter {
     current: Option<Current>,
     /// [`SPARE`], and its length.
     spare: Option<(Arc<dyn DiskFile>, u64)>,
+    /// Small batches in a row.
+    small: u8,
 }
 
 struct Current {
@@ -134,7 +138,7 @@ impl PackWriter {
     /// A writer that starts with a new segment, numbered above all in `segments`.
     pub(super) fn new(node: NodeId, disk: DiskId, segment_size: u64, segments: &[u32]) -> Self {
         let next = segments.iter().max().map_or(1, |last| last.saturating_add(1));
-        Self { node, disk, segment_size, next, current: None, spare: None }
+        Self { node, disk, segment_size, next, current: None, spare: None, small: AFTER_LARGE }
     }
 
     /// Continues the last segment if there is room and it is one of ours. It is synced first: bytes that
@@ -243,7 +247,8 @@ impl PackWriter {
         };
         let size: usize = batch.iter().map(Pending::size).sum();
         let end = current.tail + size as u64;
-        let ahead = if fsync && size <= SMALL_BATCH && end > current.filled && disk.wants_room() {
+        self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
+        let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_room() {
             self.segment_size.saturating_sub(end).min(end.clamp(AHEAD, MOST_AHEAD)) as usize
         } else {
             0

@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Room is made where there is space for so many segments.
 const ROOM_SHARE: u64 = 16;
 /// A disk that has taken fewer batches of blocks since the start gets only so much room, in bytes.
-const LITTLE_USED: (u64, u64) = (64, 32 << 20);
+const LITTLE_USED: (u64, u64) = (64, 96 << 20);
 
 /// What a packed put waits for, and the room it holds in the queue.
 pub(super) struct Ticket {

@@ -31,6 +31,23 @@ pub(crate) fn inline_env() -> Env {
     Env { tasks: Arc::new(Inline), ..Env::real() }
 }
 
+/// Runs blocking work as a task. With one thread, that is when all who could go on have done so, however quick the machine is.
+struct InTurn;
+
+impl Tasks for InTurn {
+    fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle {
+        RealTasks.spawn(name, task)
+    }
+
+    fn run_blocking(&self, job: BlockingJob) {
+        self.spawn("blocking work", Box::pin(async move { job() }));
+    }
+}
+
+pub(crate) fn in_turn_env() -> Env {
+    Env { tasks: Arc::new(InTurn), ..Env::real() }
+}
+
 /// Small sizes, so that tests cross every boundary: 1 KiB and more is plain, segments hold some records.
 pub(crate) fn small() -> BlockConfig {
     BlockConfig {
