@@ -11,7 +11,7 @@ use crate::layout_store::{LayoutStore, next_incarnation};
 use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
-use crate::node::{Blocks, Control, Node, Rows, Sabotage};
+use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
 use crate::notes;
 use crate::observe::{self, Observer};
 use crate::serve::Service;
@@ -55,7 +55,6 @@ use hayloft_proto::secure::{Secure, local_socket_name};
 use hayloft_proto::server::{self, Server};
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -197,8 +196,9 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let space = MetadataSpace::new(parts.metadata_disk);
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
-    let (started, asked_ms) = (env.now(), AtomicU64::new(0));
-    let node = Arc::new(Node { env: env.clone(), id, started, asked_ms, control, rows, blocks });
+    let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
+    let node =
+        Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
     if parts.sabotage.forget_notes {
         noted.give_up();
     }

@@ -56,7 +56,8 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
-    let machines = [Machine::new(memory(&disks(&["a"]))), Machine::new(memory(&disks(&["b"])))];
+    let mut machines = [Machine::new(memory(&disks(&["a"]))), Machine::new(memory(&disks(&["b"])))];
+    machines[0].settings.resync_parallel = 1;
     let running = start_all(&machines).await;
     let (node, source) = (&running[0].node, &running[1].node);
     let mut hashes = Vec::new();
@@ -81,7 +82,11 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
         came.push((place(node).await, place(source).await.0));
     }
     came.sort_unstable();
-    assert!(came.iter().rev().is_sorted_by_key(|(_, segment)| segment), "{came:?}");
+    // The newest segment first, but for the 64 blocks that are under way together.
+    for (n, (_, segment)) in came.iter().enumerate() {
+        let overtaken = came[n..].iter().filter(|(_, other)| other > segment).count();
+        assert!(overtaken < 64, "{came:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,12 +7,13 @@ use hayloft_common::env::{BlockingJob, Clock, Env, TaskFuture, TaskHandle, Tasks
 use hayloft_common::hash::Hash;
 use hayloft_proto::body::Body;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
+use hayloft_proto::message::sync::DiskPosition;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
 use hayloft_storage::node::Node;
 use hayloft_storage::workers::{
-    self, Background, Next, Report, Worker, WorkerError, compact, rebalance, scrub,
+    self, Background, Next, Report, Worker, WorkerError, compact, read_ahead, rebalance, scrub,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -278,4 +279,27 @@ async fn background_work_rests_while_the_node_is_in_use() {
     }
     let in_use = steps.swap(0, Ordering::Relaxed);
     assert!((15..=25).contains(&in_use), "{in_use} steps in 100 seconds");
+}
+
+#[tokio::test(start_paused = true)]
+async fn reading_ahead_gives_way_to_clients_but_not_to_who_fetches() {
+    let mut alone = Alone::start(&[MemoryDisk::new("a")], 1).await;
+    (alone.machine.blocks.pack_below, alone.machine.blocks.segment_size) = (4 << 20, 64 << 20);
+    alone.crash(0).await;
+    let node = alone.node();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    for (hash, envelope) in (1..=6).map(|seed| block(seed, 1 << 20)) {
+        let message = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+        node.control
+            .cluster
+            .call(node.id, &message, Body::from(envelope), Duration::from_secs(20))
+            .await
+            .unwrap();
+    }
+    assert!(put(node, 0).await);
+    let stretch = async || read_ahead::answer(node, DiskPosition::before(0)).await.unwrap().blocks.len();
+    assert_eq!(stretch().await, 4);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(read(node, 0).await);
+    assert_eq!(stretch().await, 7);
 }

@@ -25,8 +25,9 @@ pub struct Node {
     pub id: NodeId,
     /// When it was started, by its monotonic clock.
     pub started: Duration,
-    /// When somebody asked for data last, in milliseconds by that clock.
-    pub asked_ms: AtomicU64,
+    /// When anybody asked for data last, and when a client did.
+    pub asked: LastUse,
+    pub asked_by_client: LastUse,
     pub control: Arc<Control>,
     pub rows: Arc<Rows>,
     pub blocks: Arc<Blocks>,
@@ -35,15 +36,25 @@ pub struct Node {
 /// How long after a request the next one is expected: who works in the background makes room meanwhile.
 const IN_USE: Duration = Duration::from_secs(2);
 
-impl Node {
-    pub(crate) fn note_use(&self) {
-        self.asked_ms.store(self.env.now().as_millis() as u64, Ordering::Relaxed);
+/// A moment, in milliseconds by the node's monotonic clock.
+#[derive(Default)]
+pub struct LastUse(AtomicU64);
+
+impl LastUse {
+    pub(crate) fn note(&self, now: Duration) {
+        self.0.store(now.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Whether somebody may be waiting for this node.
+    pub(crate) fn is_recent(&self, now: Duration) -> bool {
+        let asked = Duration::from_millis(self.0.load(Ordering::Relaxed));
+        !asked.is_zero() && now.saturating_sub(asked) < IN_USE
+    }
+}
+
+impl Node {
+    /// Whether somebody may be waiting for this node: a client, or a node that lacks blocks.
     pub fn is_in_use(&self) -> bool {
-        let asked = Duration::from_millis(self.asked_ms.load(Ordering::Relaxed));
-        !asked.is_zero() && self.env.now().saturating_sub(asked) < IN_USE
+        self.asked.is_recent(self.env.now())
     }
 
     /// Does what may block, for work that needs more than rows: else [`Rows::blocking`].

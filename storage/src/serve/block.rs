@@ -237,8 +237,7 @@ impl Service {
     }
 
     pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> Answer {
-        let from = request.message.from;
-        reply(&self.node.blocking(move |node| read_ahead::next_stretch(node, from)).await?)
+        reply(&read_ahead::answer(&self.node, request.message.from).await?)
     }
 
     /// A gateway found our copy missing or bad.

@@ -166,8 +166,13 @@ impl Service {
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
             // Nodes compare their rows all the time, and nobody waits for that.
-            if call.peer_role == Role::Gateway || [PutBlock::METHOD, GetBlock::METHOD].contains(&M::METHOD) {
-                self.node.note_use();
+            let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
+            let now = self.node.env.now();
+            if is_for_client {
+                self.node.asked_by_client.note(now);
+            }
+            if is_for_client || M::METHOD == GetBlock::METHOD {
+                self.node.asked.note(now);
             }
         }
         Ok(Request { epoch, message, body: call.body, left: call.deadline })

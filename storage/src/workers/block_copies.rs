@@ -17,7 +17,7 @@ use hayloft_common::hash::Hash;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::RwLockWriteGuard;
+use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
 
 /// How long to wait for puts of the same group of blocks; while somebody waits, no new one begins.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
@@ -56,12 +56,13 @@ async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<
 }
 
 /// Stores a block that was fetched from another node (checked already), unless there is a copy by now that can be read:
-/// another one than `unreadable`. Returns the bytes written.
+/// another one than `unreadable`. Returns the bytes written. `memory` is held as long as the envelope is.
 pub(super) async fn store(
     background: &Arc<Background>,
     block: Hash,
     envelope: Bytes,
     unreadable: Option<Location>,
+    memory: Option<SemaphorePermit<'_>>,
 ) -> Result<u64, WorkerError> {
     let node = &background.node;
     let _alone = lock(node, &block).await?;
@@ -72,6 +73,7 @@ pub(super) async fn store(
     let len = envelope.len() as u64;
     let mut stray = background.block_work.watch_put(&node.env, block);
     let new = in_time(node.blocks.store.put_verified(Purpose::Keep, block, envelope)).await?;
+    drop(memory);
     stray.lies_at(new);
     node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
     stray.committed();

@@ -29,6 +29,8 @@ use std::time::Duration;
 const MANY: usize = 256;
 /// Bytes read for one question.
 const STRETCH: u64 = 32 << 20;
+/// The same while clients use the node, and its longest rest behind that.
+const BESIDE_CLIENTS: (u64, Duration) = (4 << 20, Duration::from_secs(1));
 /// What a hard disk reads in the time that it needs to seek a block and read it.
 const BLOCK_WORTH: u64 = 3 << 20;
 /// What may be read of a disk in vain.
@@ -36,8 +38,19 @@ const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
 /// Who takes longer for a stretch is not waited for again.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The answer to [`ReadAhead`]. Blocks its thread.
-pub fn next_stretch(node: &Node, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
+/// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
+pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
+    let began = node.env.now();
+    let gives_way = node.asked_by_client.is_recent(began);
+    let bytes = if gives_way { BESIDE_CLIENTS.0 } else { STRETCH };
+    let reply = node.blocking(move |node| next_stretch(node, from, bytes)).await?;
+    if gives_way {
+        tokio::time::sleep(node.env.now().saturating_sub(began).min(BESIDE_CLIENTS.1)).await;
+    }
+    Ok(reply)
+}
+
+fn next_stretch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadReply, RpcError> {
     let store = &node.blocks.store;
     for disk in store.disks().into_iter().filter(|disk| disk.readable && disk.disk.0 >= from.disk) {
         let disk = disk.disk;
@@ -46,7 +59,7 @@ pub fn next_stretch(node: &Node, from: DiskPosition) -> Result<ReadAheadReply, R
         let mut segments = store.segments(disk).into_keys();
         let Some(segment) = segments.rfind(|segment| (1..=from.segment).contains(segment)) else { continue };
         let offset = if segment == from.segment { from.offset.min(u32::MAX.into()) } else { 0 };
-        let stretch = Stretch::read(node, store.scan_segment(disk, segment, offset)?, STRETCH)?;
+        let stretch = Stretch::read(node, store.scan_segment(disk, segment, offset)?, bytes)?;
         let (segment, offset) = stretch.next.map_or((segment - 1, 0), |offset| (segment, offset));
         return Ok(ReadAheadReply {
             blocks: stretch.live.into_iter().map(|(block, _)| block).collect(),

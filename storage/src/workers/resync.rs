@@ -26,7 +26,7 @@ use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
 /// Woken by this name when a block is queued.
 pub const NAME: &str = BLOCK_RESYNC;
@@ -82,9 +82,8 @@ struct State {
     free_at: Duration,
     /// Usual length of a block, for those whose length is unknown.
     usual: u64,
-    /// The nodes that read ahead for this one, and what they have read last.
+    /// The nodes that read ahead for this one.
     sources: Vec<Source>,
-    ahead: Vec<Task>,
     /// Whether the others were asked to read ahead in this pass over the queue.
     has_read_ahead: bool,
 }
@@ -189,25 +188,30 @@ impl Resync {
     async fn fetch_in_order(&self, background: &Arc<Background>, report: &Report) -> Result<(), WorkerError> {
         let node = &background.node;
         let until = node.env.now() + IN_ORDER;
-        let (mut sources, mut ahead) = {
-            let mut state = self.0.lock();
-            (std::mem::take(&mut state.sources), std::mem::take(&mut state.ahead))
+        let mut sources = std::mem::take(&mut self.0.lock().sources);
+        // One stream over all stretches: the disk here would stand idle between two.
+        let (read, mut stretches) = mpsc::channel::<Vec<Task>>(1);
+        let read_on = async move {
+            while !sources.is_empty()
+                && let Ok(place) = read.reserve().await
+                && node.env.now() < until
+            {
+                let tasks =
+                    futures::future::join_all(sources.iter_mut().map(|source| source.read_on(node))).await;
+                place.send(tasks.into_iter().flatten().collect());
+                sources.retain(|source| !source.is_over());
+            }
+            sources
         };
-        let mut finished = Vec::new();
-        while !sources.is_empty() && node.env.now() < until {
-            let read = futures::future::join_all(sources.iter_mut().map(|source| source.read_on(node)));
-            let (read, fetched) = tokio::join!(read, self.fetch_all(background, ahead, report));
-            finished.extend(fetched);
-            ahead = read.into_iter().flatten().collect();
-            sources.retain(|source| !source.is_over());
-        }
+        let tasks = stream::poll_fn(move |cx| stretches.poll_recv(cx)).flat_map(stream::iter).boxed();
+        let (sources, finished) = tokio::join!(read_on, self.fetch_all(background, tasks, report));
         finish(node, &finished).await?;
         let mut state = self.0.lock();
         if sources.is_empty() {
             // A whole pass follows, for what is left.
             (state.from, state.seen) = (None, 0);
         } else {
-            (state.sources, state.ahead) = (sources, ahead);
+            state.sources = sources;
         }
         Ok(())
     }
@@ -228,8 +232,8 @@ impl Resync {
         // Releasing waits for syncs, fetching for the network: side by side.
         let (fetched, other) = tokio::join!(
             async {
-                self.fetch_all(background, rank(background, fetches, at_risk_only, report).await, report)
-                    .await
+                let ranked = rank(background, fetches, at_risk_only, report).await;
+                self.fetch_all(background, stream::iter(ranked).boxed(), report).await
             },
             self.do_others(background, others, report)
         );
@@ -285,7 +289,7 @@ impl Resync {
     async fn fetch_all(
         &self,
         background: &Arc<Background>,
-        tasks: Vec<Task>,
+        tasks: BoxStream<'_, Task>,
         report: &Report,
     ) -> Vec<(Bytes, Entry)> {
         // As many bytes at once as `resync_parallel` full blocks have: of small blocks more, so that neither the way to
@@ -293,30 +297,34 @@ impl Resync {
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
         let most = room as usize;
         let (line, memory) = (&Semaphore::new(most), &Semaphore::new(STORING * most));
-        let done = stream::iter(tasks).map(|task| async move {
+        // No task is taken before there is memory for it: so nobody reads further ahead than is fetched.
+        let admitted = tasks.filter_map(|task| async move {
             let Action::Fetch(len) = task.action else { return None };
             let expected = len.map_or_else(|| self.usual(), u64::from).clamp(FETCH_UNIT_BYTES, 1 << 20);
             let units = (expected / FETCH_UNIT_BYTES) as u32;
-            let _memory = memory.acquire_many(units).await.ok()?;
-            let line = line.acquire_many(units).await.ok()?;
+            Some((task, units, memory.acquire_many(units).await.ok()?))
+        });
+        let done = admitted.map(|(task, units, memory)| async move {
+            let permits = (line.acquire_many(units).await.ok()?, memory);
             self.wait_for_bandwidth(background).await;
             let fetched = tokio::time::timeout(
                 FETCH_DEADLINE,
-                self.fetch(background, task.block, None, Some(line), report),
+                self.fetch(background, task.block, None, Some(permits), report),
             )
             .await;
             let done = fetched.unwrap_or_else(|_| Err(WorkerError::Other("fetching takes too long".into())));
             note(background, report, task, done)
         });
-        done.buffer_unordered(most).filter_map(std::future::ready).collect().await
+        done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
     }
 
+    /// `permits`: for the line, held until the block has come, and for memory, until it is on a disk.
     async fn fetch(
         &self,
         background: &Arc<Background>,
         wanted: Hash,
         unreadable: Option<Location>,
-        line: Option<SemaphorePermit<'_>>,
+        permits: Option<(SemaphorePermit<'_>, SemaphorePermit<'_>)>,
         report: &Report,
     ) -> Result<bool, WorkerError> {
         let node = &background.node;
@@ -336,11 +344,12 @@ impl Resync {
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
+        let (line, memory) = permits.unzip();
         drop(line);
         if !found.bad.is_empty() {
             tell_of_bad_copies(node, wanted, found.bad);
         }
-        let stored = store(background, wanted, found.value, unreadable).await?;
+        let stored = store(background, wanted, found.value, unreadable, memory).await?;
         report.count(u64::from(stored > 0), stored);
         background.block_work.fetched.note(node.env.now());
         Ok(true)
