@@ -310,6 +310,11 @@ def test_a_gateway_killed_in_an_upload_leaves_the_old_object(own_cluster):
         def tell(self):
             return (1 << 30) - self.left
 
+    gateway = cluster.processes("gateway")[0]
+
+    def passed_on() -> int:
+        return int(pathlib.Path(f"/proc/{gateway['pid']}/io").read_text().split("wchar:")[1].split()[0])
+
     def upload():
         try:
             cluster.client(0, request_checksum_calculation="when_required").put_object(
@@ -320,9 +325,10 @@ def test_a_gateway_killed_in_an_upload_leaves_the_old_object(own_cluster):
             return repr(error)
 
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        before = passed_on()
         future = pool.submit(upload)
-        time.sleep(1.0)
-        cluster.kill(cluster.processes("gateway")[0])
+        wait_for(lambda: passed_on() > before + 8 * MIB)
+        cluster.kill(gateway)
         outcome = future.result()
     assert outcome != "acknowledged"
     assert cluster.client(1).get_object(Bucket=bucket, Key="big")["Body"].read() == old

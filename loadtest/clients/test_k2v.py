@@ -468,12 +468,14 @@ def test_the_command_line_reads_writes_lists_and_polls(cluster, bucket, tmp_path
     assert item["values"] == [b64("settled")]
     assert json.loads(run("list", "--json"))["partitionKeys"][0]["pk"] == "inbox"
     polled = later(run, "poll", "inbox", "0001", "--timeout", "30")
-    time.sleep(1)
-    run("insert", "inbox", "0001", "changed", "--token", item["token"])
+    # It waits for what comes after its own first look.
+    while not polled.done():
+        run("insert", "inbox", "0001", "changed", "--token", json.loads(run("read", "inbox", "0001", "--json"))["token"])
     assert polled() == "changed"
     polled = later(run, "poll", "inbox", "--prefix", "00", "--timeout", "30")
-    time.sleep(1)
-    run("delete", "inbox", "0001")
+    while not polled.done():
+        run("insert", "inbox", "0001", "again")
+        run("delete", "inbox", "0001")
     assert "0001" in polled() and run("read", "inbox", "0001", check=False).returncode != 0
     run("batch", "insert", text=json.dumps([{"pk": "x", "sk": "y", "ct": None, "v": b64("z")}]))
     assert json.loads(run("batch", "read", text='[{"partitionKey": "x"}]'))[0]["items"][0]["v"] == [b64("z")]

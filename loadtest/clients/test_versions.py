@@ -11,7 +11,15 @@ from typing import Any
 import boto3
 import pytest
 from botocore.exceptions import ClientError
-from conftest import Cluster
+from conftest import Cluster, wait_for
+
+
+def moment_between() -> str:
+    """A whole second that is after all that was done, and before all that follows."""
+    margin = 0.3  # The cluster's time is this machine's but for how long calls take.
+    moment = int(time.time() + margin) + 1
+    wait_for(lambda: time.time() > moment + margin)
+    return datetime.datetime.fromtimestamp(moment, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def refusal(call: Any, **arguments: Any) -> str:
@@ -103,9 +111,7 @@ def test_lifecycle_rules(s3: Any, bucket: str) -> None:
 def test_a_folder_that_was_deleted_comes_back(cluster: Cluster, s3: Any, kept: str) -> None:
     for number in range(20):
         s3.put_object(Bucket=kept, Key=f"holidays/{number}", Body=b"x" * number)
-    time.sleep(1.1)
-    then = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    time.sleep(1.1)
+    then = moment_between()
     s3.delete_objects(Bucket=kept, Delete={"Objects": [{"Key": f"holidays/{n}"} for n in range(20)]})
     s3.put_object(Bucket=kept, Key="other", Body=b"x")
     restore = ("bucket", "restore", kept, "--at", then, "--prefix", "holidays/")
@@ -181,9 +187,7 @@ def test_backups_that_a_thief_deleted_come_back(
         (tmp_path / "photos" / str(number)).write_bytes(os.urandom(100_000))
     run("restic", "init")
     run("restic", "backup", str(tmp_path / "photos"))
-    time.sleep(1.1)
-    then = datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    time.sleep(1.1)
+    then = moment_between()
     run("aws", "--endpoint-url", endpoint, "s3", "cp", "/etc/hostname", f"s3://{name}/config")
     run("aws", "--endpoint-url", endpoint, "s3", "rm", "--recursive", f"s3://{name}")
     cluster.ctl("bucket", "restore", name, "--at", then, "--exact", "--yes")
