@@ -300,8 +300,10 @@ def test_a_gateway_killed_in_an_upload_leaves_the_old_object(own_cluster):
 
         def read(self, n=-1):
             n = min(self.left, n if n and n > 0 else MIB)
-            self.left -= n
-            return b"\x5a" * n
+            at = self.tell() % len(old)  # No two blocks are the same.
+            piece = old[at : at + n]
+            self.left -= len(piece)
+            return piece
 
         def seek(self, *_):
             self.left = 1 << 30
@@ -327,7 +329,8 @@ def test_a_gateway_killed_in_an_upload_leaves_the_old_object(own_cluster):
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         before = passed_on()
         future = pool.submit(upload)
-        wait_for(lambda: passed_on() > before + 8 * MIB)
+        wait_for(lambda: future.done() or passed_on() > before + 8 * MIB)
+        assert not future.done(), future.result()
         cluster.kill(gateway)
         outcome = future.result()
     assert outcome != "acknowledged"
