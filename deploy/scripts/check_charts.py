@@ -1,7 +1,8 @@
 """Checks the Helm chart and the Nomad job without a cluster: `deploy/scripts/test.sh charts`.
 
-Helm lints and fills in the chart, the result is held against Kubernetes' own schemas. If Helm is not installed, Go builds it,
-which takes minutes the first time. Nomad validates the job, but for what it says to Docker; conda-forge has both programs.
+Helm lints and fills in the chart, the result is held against Kubernetes' own schemas. If Helm is not installed,
+Go builds it, which takes minutes the first time. Nomad validates the job, but for what it says to Docker.
+conda-forge has both programs.
 """
 
 import pathlib
