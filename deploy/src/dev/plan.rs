@@ -11,7 +11,7 @@ use hayloft_common::env::Env;
 use hayloft_common::limits::REPLICATION_FACTORS;
 use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 /// The form of `state.json` that this program writes and reads.
@@ -350,6 +350,9 @@ fn quote(path: &Path) -> anyhow::Result<String> {
 }
 
 /// Draws free ports. They stay bound until all are drawn, so that none is drawn twice.
+///
+/// Until its daemon listens, a cluster that starts at the same time would find a port free too. So each is claimed, by the UDP port of the
+/// same number, for as long as this process lives.
 struct Ports {
     held: Vec<TcpListener>,
     next: u64,
@@ -361,7 +364,10 @@ impl Ports {
         for _ in 0..count {
             self.next = self.next.wrapping_add(1);
             let port = PORTS.start + (self.next % count) as u16;
-            if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+            if let Ok(claim) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+                && let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+            {
+                std::mem::forget(claim);
                 self.held.push(listener);
                 return Ok(port);
             }
@@ -385,6 +391,12 @@ mod tests {
 
     fn open(dir: &Path, options: &Options) -> anyhow::Result<State> {
         State::open(dir, options, &Env::real())
+    }
+
+    #[test]
+    fn a_port_on_which_nothing_listens_yet_is_not_drawn_again() {
+        let draw = || Ports { held: Vec::new(), next: 0 }.any().unwrap();
+        assert_ne!(draw(), draw());
     }
 
     #[test]
