@@ -2,7 +2,7 @@
 //!
 //! For the tests of what is stored and sent: a kind that is added needs no samples of its own, and none can be forgotten.
 
-use crate::codec::{self, Format};
+use crate::codec::{self, Format, Reader};
 use crate::id::NodeId;
 use crate::layout::{ActiveLayout, Layout, Parameters, Role, ZoneRedundancy, compute};
 use serde::de::value::{Error, U32Deserializer};
@@ -11,6 +11,7 @@ use serde::de::{
     MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 /// Several values of a type: with each variant of its enums (as far as one choice for all goes), and with and without what is
 /// optional.
@@ -53,7 +54,7 @@ impl Sampler {
 }
 
 /// A layout, and one on its way to the next: what is read of them is checked, so they are made as nodes make them.
-fn layouts() -> Result<(Layout, ActiveLayout), Error> {
+fn layouts() -> Result<[(&'static str, Vec<u8>); 2], Error> {
     let parameters = Parameters { replication_factor: 2, zone_redundancy: ZoneRedundancy::Maximum };
     let empty = ActiveLayout::empty(parameters, 2);
     let next = |previous: &Layout, nodes: &[u8]| {
@@ -65,7 +66,15 @@ fn layouts() -> Result<(Layout, ActiveLayout), Error> {
     let first = next(&empty.current, &[1, 2])?;
     let second = next(&first, &[2, 3])?;
     let changing = empty.introduce(first.clone()).and_then(|stable| stable.introduce(second));
-    Ok((first, changing.map_err(Error::custom)?))
+    let changing = changing.map_err(Error::custom)?;
+    Ok([("Layout", codec::msgpack(&[], &first)), ("ActiveLayout", codec::msgpack(&[], &changing))])
+}
+
+/// The encoding of the struct of this name, if it is one of the [`layouts`].
+fn ready_made(name: &str) -> Result<Option<&'static [u8]>, Error> {
+    static MADE: LazyLock<Result<BTreeMap<&str, Vec<u8>>, Error>> =
+        LazyLock::new(|| layouts().map(BTreeMap::from));
+    Ok(MADE.as_ref().map_err(Error::clone)?.get(name).map(Vec::as_slice))
 }
 
 macro_rules! numbers {
@@ -171,13 +180,12 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let made = match name {
-            "Layout" => codec::encode(&layouts()?.0),
-            "ActiveLayout" => codec::encode(&layouts()?.1),
-            _ => return visitor.visit_seq(Parts { sampler: self, left: fields.len() }),
-        };
-        let mut reader = rmp_serde::Deserializer::new(&made[1..]);
-        reader.deserialize_struct(name, fields, visitor).map_err(Error::custom)
+        match ready_made(name)? {
+            Some(made) => {
+                Reader::strict(made).deserialize_struct(name, fields, visitor).map_err(Error::custom)
+            }
+            None => visitor.visit_seq(Parts { sampler: self, left: fields.len() }),
+        }
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

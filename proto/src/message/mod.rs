@@ -73,8 +73,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 
 /// Reads a reply; `what` names it in errors.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, MessageError> {
-    let read = T::deserialize(newer::Lenient(&mut rmp_serde::Deserializer::from_read_ref(bytes)));
-    read.map_err(|e| MessageError { what, reason: e.to_string() })
+    newer::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
 }
 
 /// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check)`.

@@ -5,6 +5,11 @@
 //! format than this program knows is refused with an error that names both
 //! (`common/docs/design.md`, "Formats").
 
+mod reader;
+#[cfg(test)]
+mod tests;
+
+pub use reader::Reader;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
@@ -67,5 +72,5 @@ pub fn decode<T: Format>(bytes: &[u8]) -> Result<T, CodecError> {
     if version != T::VERSION {
         return T::upgrade(version, body);
     }
-    rmp_serde::from_slice(body).map_err(|e| CodecError::Damaged { what: T::NAME, reason: e.to_string() })
+    Reader::strict(body).read().map_err(|e| CodecError::Damaged { what: T::NAME, reason: e.to_string() })
 }

@@ -1,0 +1,333 @@
+//! Reads msgpack in the form that `rmp-serde` writes: structs as arrays of their fields, variants by their names.
+//!
+//! `rmp-serde` parses every byte; only the way through arrays, maps and variants is found here. By itself it can't pass over
+//! fields that a later release appended. And it compiles, for each type anew, a reader of every form that msgpack has, which
+//! would be half of all the code of a storage node.
+
+use rmp_serde::decode::{Error, ReadRefReader};
+use serde::de::value::BorrowedStrDeserializer;
+use serde::de::{
+    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error as _, IgnoredAny, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
+};
+use std::fmt;
+
+/// No type of ours is nested nearly so deep, and any stack has room for it.
+const MAX_DEPTH: u8 = 100;
+
+/// Reads one value.
+pub struct Reader<'de> {
+    parser: rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>,
+    heads: Heads,
+    /// The structs of which nothing is passed over; `None` for all.
+    kept: Option<&'static [&'static str]>,
+    place: Place,
+}
+
+/// The array, map or variant that is being read.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    left: usize,
+    depth: u8,
+    /// The kept struct in which it lies.
+    within: Option<&'static str>,
+}
+
+impl<'de> Reader<'de> {
+    /// One that refuses fields that it does not know.
+    pub fn strict(bytes: &'de [u8]) -> Self {
+        let parser = rmp_serde::Deserializer::from_read_ref(bytes);
+        Self { parser, heads: Heads { most: bytes.len() }, kept: None, place: Place::default() }
+    }
+
+    /// One that passes over fields at the end of a struct, except in the structs named by `kept` and all that they hold.
+    pub fn lenient(bytes: &'de [u8], kept: &'static [&'static str]) -> Self {
+        Self { kept: Some(kept), ..Self::strict(bytes) }
+    }
+
+    pub fn read<T: Deserialize<'de>>(mut self) -> Result<T, Error> {
+        T::deserialize(&mut self).map_err(|error| self.explain(error))
+    }
+
+    /// A failure leaves [`Self::place`] where it happened.
+    fn explain(&self, error: Error) -> Error {
+        let Some(name) = self.place.within else { return error };
+        Error::custom(format!("{name}: {error}; if a later release wrote it, upgrade this program"))
+    }
+
+    fn head(&mut self) -> Result<Head<'de>, Error> {
+        self.parser.deserialize_any(self.heads)
+    }
+
+    /// Goes into something of so many parts; gives the place to come back to.
+    fn enter(&mut self, left: usize) -> Result<Place, Error> {
+        let outer = self.place;
+        if outer.depth == MAX_DEPTH {
+            return Err(Error::DepthLimitExceeded);
+        }
+        self.place = Place { left, depth: outer.depth + 1, within: outer.within };
+        Ok(outer)
+    }
+
+    fn enter_array(&mut self, name: &'static str) -> Result<Place, Error> {
+        let Head::Array(len) = self.head()? else {
+            return Err(Error::custom(format_args!("expected an array for {name}")));
+        };
+        let outer = self.enter(len)?;
+        if self.kept.is_some_and(|kept| kept.contains(&name)) {
+            self.place.within = Some(name);
+        }
+        Ok(outer)
+    }
+
+    fn enter_map(&mut self) -> Result<Place, Error> {
+        let Head::Map(len) = self.head()? else { return Err(Error::custom("expected a map")) };
+        self.enter(len.saturating_mul(2))
+    }
+
+    /// A variant is its name, or a map from its name to its content.
+    fn enter_variant(&mut self, of: &str) -> Result<(&'de str, Place), Error> {
+        let (head, parts) = match self.head()? {
+            Head::Map(1) => (self.head()?, 1),
+            head => (head, 0),
+        };
+        let Head::Name(name) = head else {
+            return Err(Error::custom(format_args!("expected a variant of {of}")));
+        };
+        Ok((name, self.enter(parts)?))
+    }
+
+    /// Whether the place has one more part, which must be read then.
+    fn advance(&mut self) -> bool {
+        let Some(left) = self.place.left.checked_sub(1) else { return false };
+        self.place.left = left;
+        true
+    }
+
+    /// To read a part that must be there.
+    fn part(&mut self) -> Result<&mut Self, Error> {
+        if self.advance() { Ok(self) } else { Err(Error::custom("a name without its content")) }
+    }
+
+    fn leave(&mut self, outer: Place) -> Result<(), Error> {
+        let Place { left, within, .. } = self.place;
+        if left > 0 && (self.kept.is_none() || within.is_some()) {
+            return Err(Error::custom(format_args!("more fields than this program knows, by {left}")));
+        }
+        for _ in 0..left {
+            IgnoredAny::deserialize(&mut self.parser)?;
+        }
+        self.place = outer;
+        Ok(())
+    }
+
+    fn array<V: Visitor<'de>>(&mut self, name: &'static str, visitor: V) -> Result<V::Value, Error> {
+        let outer = self.enter_array(name)?;
+        let value = visitor.visit_seq(Parts(self))?;
+        self.leave(outer)?;
+        Ok(value)
+    }
+}
+
+macro_rules! by_the_parser {
+    ($($method:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            self.parser.$method(visitor)
+        }
+    )*};
+}
+
+impl<'de> Deserializer<'de> for &mut Reader<'de> {
+    type Error = Error;
+
+    by_the_parser! {
+        deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_f32 deserialize_f64
+        deserialize_char deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf deserialize_unit
+        deserialize_identifier deserialize_ignored_any
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match Option::<Unread>::deserialize(&mut self.parser)? {
+            Some(Unread) => visitor.visit_some(self),
+            None => visitor.visit_none(),
+        }
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let outer = self.enter_array(name)?;
+        self.leave(outer)?;
+        visitor.visit_unit()
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.array("a list", visitor)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+        self.array("a tuple", visitor)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.array(name, visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        _: &[&str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.array(name, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let outer = self.enter_map()?;
+        let value = visitor.visit_map(Parts(self))?;
+        self.leave(outer)?;
+        Ok(value)
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, of: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {
+        let (name, outer) = self.enter_variant(of)?;
+        let value = visitor.visit_enum(Variant(name, Parts(self)))?;
+        self.leave(outer)?;
+        Ok(value)
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}
+
+/// What is left of the reader's place.
+struct Parts<'a, 'de>(&'a mut Reader<'de>);
+
+impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        if self.0.advance() { Ok(Some(seed.deserialize(&mut *self.0)?)) } else { Ok(None) }
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.0.place.left)
+    }
+}
+
+impl<'de> MapAccess<'de> for Parts<'_, 'de> {
+    type Error = Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        self.next_element_seed(seed)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self.0.part()?)
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.0.place.left / 2)
+    }
+}
+
+impl<'de> VariantAccess<'de> for Parts<'_, 'de> {
+    type Error = Error;
+
+    fn unit_variant(mut self) -> Result<(), Error> {
+        self.next_element::<()>().map(drop)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self.0.part()?)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+        self.0.part()?.array("a variant", visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, _: &[&str], visitor: V) -> Result<V::Value, Error> {
+        self.0.part()?.array("a variant", visitor)
+    }
+}
+
+struct Variant<'a, 'de>(&'de str, Parts<'a, 'de>);
+
+impl<'a, 'de> EnumAccess<'de> for Variant<'a, 'de> {
+    type Error = Error;
+    type Variant = Parts<'a, 'de>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), Error> {
+        Ok((seed.deserialize(BorrowedStrDeserializer::<Error>::new(self.0))?, self.1))
+    }
+}
+
+/// How a value begins.
+enum Head<'de> {
+    Array(usize),
+    Map(usize),
+    Name(&'de str),
+}
+
+/// Has the parser read a [`Head`], and stop before the first part.
+#[derive(Clone, Copy)]
+struct Heads {
+    /// The length of the input: nothing in it has more parts.
+    most: usize,
+}
+
+impl Heads {
+    fn checked<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
+        len.filter(|len| *len <= self.most).ok_or_else(|| E::custom("more parts than bytes"))
+    }
+}
+
+impl<'de> Visitor<'de> for Heads {
+    type Value = Head<'de>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array, a map or a variant")
+    }
+
+    fn visit_borrowed_str<E>(self, name: &'de str) -> Result<Head<'de>, E> {
+        Ok(Head::Name(name))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Head<'de>, A::Error> {
+        let len = self.checked(parts.size_hint())?;
+        while parts.next_element::<Unread>()?.is_some() {}
+        Ok(Head::Array(len))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Head<'de>, A::Error> {
+        let len = self.checked(entries.size_hint())?;
+        while entries.next_key::<Unread>()?.is_some() {}
+        Ok(Head::Map(len))
+    }
+}
+
+/// The parser insists that every part is asked for. This asks for one and takes none of its bytes.
+struct Unread;
+
+impl<'de> Deserialize<'de> for Unread {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        Ok(Self)
+    }
+}

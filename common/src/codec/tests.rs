@@ -1,0 +1,91 @@
+//! The reader beside `rmp-serde` alone, on every shape that serde has.
+
+use super::{Reader, msgpack};
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
+use proptest::sample::Index;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Empty;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Wrapped(Option<Box<Shape>>);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Fields {
+    empty: Option<Empty>,
+    pair: (bool, Option<u128>),
+    #[serde(with = "serde_bytes")]
+    bytes: Vec<u8>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Shape {
+    Plain,
+    Fields(Fields),
+    Tuple(i64, String, ()),
+    Named { first: Wrapped, rest: Option<Vec<Shape>> },
+    Map(BTreeMap<u16, Shape>),
+    Inside(Box<Shape>),
+}
+
+fn shapes() -> impl Strategy<Value = Shape> {
+    let fields =
+        |(has, pair, bytes): (bool, _, _)| Shape::Fields(Fields { empty: has.then_some(Empty), pair, bytes });
+    let leaves = prop_oneof![
+        Just(Shape::Plain),
+        (any::<bool>(), any::<(bool, Option<u128>)>(), vec(any::<u8>(), 0..4)).prop_map(fields),
+        any::<(i64, char)>().prop_map(|(number, letter)| Shape::Tuple(number, letter.into(), ())),
+    ];
+    // From 16 parts on, the length has bytes of its own.
+    leaves.prop_recursive(3, 200, 10, |inner| {
+        prop_oneof![
+            (prop::option::of(inner.clone()), prop::option::of(vec(inner.clone(), 0..20)))
+                .prop_map(|(first, rest)| Shape::Named { first: Wrapped(first.map(Box::new)), rest }),
+            btree_map(any::<u16>(), inner, 0..20).prop_map(Shape::Map),
+        ]
+    })
+}
+
+proptest! {
+    #[test]
+    fn what_was_written_is_read_back_and_no_beginning_of_it(shape in shapes(), end in any::<Index>()) {
+        let bytes = msgpack(&[], &shape);
+        prop_assert_eq!(&Reader::strict(&bytes).read::<Shape>().unwrap(), &shape);
+        prop_assert_eq!(&Reader::lenient(&bytes, &[]).read::<Shape>().unwrap(), &shape);
+        prop_assert!(Reader::lenient(&bytes[..end.index(bytes.len())], &[]).read::<Shape>().is_err());
+    }
+
+    #[test]
+    fn damage_is_refused_or_read_as_rmp_serde_reads_it(shape in shapes(), harms in vec(any::<(Index, u8)>(), 8)) {
+        let whole = msgpack(&[], &shape);
+        for (at, byte) in harms {
+            let mut bytes = whole.clone();
+            *at.get_mut(&mut bytes) = byte;
+            if let Ok(read) = Reader::strict(&bytes).read::<Shape>() {
+                prop_assert_eq!(read, rmp_serde::from_slice::<Shape>(&bytes).unwrap());
+            }
+        }
+    }
+}
+
+#[test]
+fn appended_fields_are_passed_over_only_where_that_is_asked_for() {
+    let bytes = msgpack(&[], &([1, 2], 3));
+    assert_eq!(Reader::lenient(&bytes, &[]).read::<(Empty, u8)>().unwrap(), (Empty, 3));
+    for reader in [Reader::strict(&bytes), Reader::lenient(&bytes, &["Empty"])] {
+        assert!(reader.read::<(Empty, u8)>().unwrap_err().to_string().contains("more fields"));
+    }
+    let behind_a_kept_one = msgpack(&[], &(Empty, 3, 4));
+    assert_eq!(Reader::lenient(&behind_a_kept_one, &["Empty"]).read::<(Empty, u8)>().unwrap(), (Empty, 3));
+}
+
+#[test]
+fn lengths_and_depths_without_measure_are_refused() {
+    let refusal = |bytes: &[u8]| Reader::strict(bytes).read::<Shape>().unwrap_err().to_string();
+    assert_eq!(refusal(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "more parts than bytes");
+    assert_eq!(refusal(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "more parts than bytes");
+    assert_eq!(refusal(&b"\x81\xa6Inside".repeat(100_000)), "depth limit exceeded");
+}
