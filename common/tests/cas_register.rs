@@ -72,19 +72,21 @@ fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> Wo
     // Not every walk has every kind of mishap: some need many of one kind and none of another.
     let kinds = dice.roll(1 << 8) | dice.roll(1 << 8);
     for _ in 0..60 + dice.roll(300) {
-        let moves = world.moves();
-        let mishaps: Vec<Action> =
-            world.mishaps().into_iter().filter(|action| kinds & 1 << kind(*action) != 0).collect();
-        let usual = world.actions();
-        let action = if dice.roll(rough) == 0 && !mishaps.is_empty() {
-            dice.pick(&mishaps)
-        } else if dice.roll(moving) == 0 && !moves.is_empty() {
-            dice.pick(&moves)
-        } else if usual.is_empty() {
+        let mut choice = Vec::new();
+        if dice.roll(rough) == 0 {
+            choice = world.mishaps();
+            choice.retain(|action| kinds & 1 << kind(*action) != 0);
+        }
+        if choice.is_empty() && dice.roll(moving) == 0 {
+            choice = world.moves();
+        }
+        if choice.is_empty() {
+            choice = world.actions();
+        }
+        if choice.is_empty() {
             continue;
-        } else {
-            dice.pick(&usual)
-        };
+        }
+        let action = dice.pick(&choice);
         // An operation that is not begun yet waits for its turn most of the time.
         if matches!(action, Action::Start(_)) && dice.roll(patience) > 0 {
             continue;

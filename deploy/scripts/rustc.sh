@@ -5,4 +5,6 @@ case " $* " in
 *" --crate-name hayloft_"*" --test "*) set -- "$@" -Copt-level=0 ;;
 *" --crate-name hayloft_storage "* | *" --crate-name hayloft_proto "*) set -- "$@" -Copt-level=1 ;;
 esac
+# The compiler's allocator takes huge pages: fewer addresses to look up, which is slow in a virtual machine.
+export MALLOC_CONF=thp:always,metadata_thp:always
 exec clippy-driver "$@" -Dwarnings

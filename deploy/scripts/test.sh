@@ -87,9 +87,10 @@ client_tools() {
 
 client_tests() {
     step "real clients"
-    # More than cores: each has a cluster of its own, and waits more than it computes.
+    # More than cores: each has a cluster of its own, and waits more than it computes. A file stays with one of them, so
+    # that its browser or cluster is started once.
     .venv/bin/python -m pytest -q -p no:cacheprovider --durations=5 \
-        --numprocesses 4 --dist worksteal loadtest/clients "$@"
+        --numprocesses 4 --dist loadfile --no-loadscope-reorder loadtest/clients "$@"
 }
 
 # Runs two functions side by side. What the first says comes at the end.
@@ -160,7 +161,7 @@ upgrade)
     build
     released
     export HAYLOFT_RELEASED=$PWD/target/released/quick
-    client_tests -k an_upgrade "$@"
+    client_tests --dist load -k an_upgrade "$@"
     ;;
 apps)
     client_tools

@@ -12,6 +12,7 @@ import secrets
 import shutil
 import signal
 import subprocess
+import sys
 import time
 
 import boto3
@@ -23,9 +24,17 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 BIN = pathlib.Path(os.environ.get("HAYLOFT_BIN", ROOT / "target" / "quick"))
 # The first is the same engine without a window's bars and tabs, which take most of the time that a new page costs.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+AWS = [sys.executable, "-m", "awscli"]
+# The files that take longest or wait most. They go first, so that no core is idle at the end.
+LONGEST = ["k2v_client", "console", "sdks", "failures", "origin", "nights", "conditions", "k2v", "zones", "rolling", "tools"]
 
 # The SDKs' models are millions of objects that stay; looking through them again and again takes a tenth of Python's time.
 gc.set_threshold(100_000)
+
+
+def pytest_collection_modifyitems(items):
+    places = {f"test_{name}.py": place for place, name in enumerate(LONGEST)}
+    items.sort(key=lambda item: places.get(item.path.name, len(places)))
 
 
 class Cluster:

@@ -4,7 +4,6 @@ import concurrent.futures
 import hashlib
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -16,7 +15,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from conftest import BIN, wait_for
+from conftest import AWS, BIN, wait_for
 
 MIB = 1 << 20
 
@@ -168,14 +167,11 @@ def test_a_list_grows_by_compare_and_swap_while_others_write_plainly(cluster, bu
 
 
 def test_the_aws_command_line(cluster, bucket, tmp_path):
-    aws = shutil.which("aws", path=f"{os.path.dirname(os.sys.executable)}:{os.environ['PATH']}")
-    if not aws:
-        pytest.skip("no AWS command line here")
     file = tmp_path / "f"
     file.write_bytes(b"one")
 
     def run(command, *args):
-        words = [aws, "s3api", command, "--bucket", bucket, "--key", "k", *args]
+        words = [*AWS, "s3api", command, "--bucket", bucket, "--key", "k", *args]
         return subprocess.run([str(w) for w in words], env=cluster.env(), capture_output=True, text=True)
 
     made = run("put-object", "--body", file, "--if-none-match", "*")

@@ -13,7 +13,6 @@ import os
 import pathlib
 import socket
 import subprocess
-import sys
 import time
 import tomllib
 from collections.abc import Iterator
@@ -24,7 +23,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from building import built
-from conftest import BIN, Cluster, contents, run
+from conftest import AWS, BIN, Cluster, contents, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -189,7 +188,7 @@ def test_aws_cli_syncs_a_tree_of_empty_files(endpoint: Endpoint, tmp_path: pathl
     for i in range(20):
         (tree / f"empty{i}").touch()
         (tree / f"small{i}").write_text(f"{i}")
-    aws = [sys.executable, "-m", "awscli", "--cli-read-timeout", "10", "s3", "sync", "--only-show-errors"]
+    aws = [*AWS, "--cli-read-timeout", "10", "s3", "sync", "--only-show-errors"]
     env = {**endpoint.env, "AWS_MAX_ATTEMPTS": "1"}
     run([*aws, tree, f"s3://{env['BUCKET']}"], env)
     run([*aws, f"s3://{env['BUCKET']}", tmp_path / "back"], env)

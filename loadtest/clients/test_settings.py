@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
-from conftest import Cluster
+from conftest import AWS, Cluster
 
 
 def refusal(call: Any, **arguments: Any) -> tuple[int, str]:
@@ -165,7 +165,7 @@ def test_the_command_line_sets_the_same(cluster: Cluster, s3: Any, bucket: str) 
 
 def test_the_aws_cli_reads_them(cluster: Cluster, bucket: str) -> None:
     def aws(*arguments: str) -> subprocess.CompletedProcess[str]:
-        command = ["aws", "--endpoint-url", cluster.s3["endpoints"][0], "s3api", *arguments]
+        command = [*AWS, "--endpoint-url", cluster.s3["endpoints"][0], "s3api", *arguments]
         return subprocess.run(command, capture_output=True, text=True, env=cluster.env())
 
     assert "NoSuchTagSet" in aws("get-bucket-tagging", "--bucket", bucket).stderr

@@ -2,14 +2,11 @@
 
 import shutil
 import subprocess
-import sys
 import urllib.parse
 import urllib.request
 
 import pytest
-from conftest import contents, run
-
-AWS = [sys.executable, "-m", "awscli"]
+from conftest import AWS, contents, run
 
 
 def test_aws_cli_syncs_a_tree_both_ways(cluster, bucket, tree, tmp_path):

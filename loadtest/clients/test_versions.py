@@ -11,7 +11,7 @@ from typing import Any
 import boto3
 import pytest
 from botocore.exceptions import ClientError
-from conftest import Cluster, wait_for
+from conftest import AWS, Cluster, wait_for
 
 
 def moment_between() -> str:
@@ -188,7 +188,7 @@ def test_backups_that_a_thief_deleted_come_back(
     run("restic", "init")
     run("restic", "backup", str(tmp_path / "photos"))
     then = moment_between()
-    run("aws", "--endpoint-url", endpoint, "s3", "cp", "/etc/hostname", f"s3://{name}/config")
-    run("aws", "--endpoint-url", endpoint, "s3", "rm", "--recursive", f"s3://{name}")
+    run(*AWS, "--endpoint-url", endpoint, "s3", "cp", "/etc/hostname", f"s3://{name}/config")
+    run(*AWS, "--endpoint-url", endpoint, "s3", "rm", "--recursive", f"s3://{name}")
     cluster.ctl("bucket", "restore", name, "--at", then, "--exact", "--yes")
     run("restic", "check", "--read-data")
