@@ -16,7 +16,7 @@ use crate::http::percent::{self, PercentError};
 use crate::http::proxies::ForwardedHost;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::policy::{Fact, Facts, Wish, arn_of_key};
 use hayloft_common::schema::Permissions;
@@ -26,7 +26,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// An interface behind the door.
-#[async_trait]
 pub trait Api: Send + Sync + 'static {
     /// What a request's head asks for.
     type Operation: Send;
@@ -42,7 +41,11 @@ pub trait Api: Send + Sync + 'static {
     /// The name of the bucket that a request is about.
     fn bucket(&self, host: &str, path: &str) -> Option<String>;
 
-    async fn run(&self, request: Accepted<Self::Operation>) -> Result<Response<ResponseBody>, Self::Failure>;
+    /// Boxed by hand, for the reason given at [`Handler`].
+    fn run(
+        &self,
+        request: Accepted<Self::Operation>,
+    ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
 
     /// The answer to a request that failed.
     fn answer(&self, failure: Self::Failure, place: Place<'_>) -> Response<ResponseBody>;
@@ -194,23 +197,28 @@ pub(crate) fn host_of(parts: &Parts) -> String {
     parts.headers.get(header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default().to_owned()
 }
 
-#[async_trait]
 impl<A: Api> Handler for Front<A> {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Response<ResponseBody> {
-        let (parts, body) = request.into_parts();
-        let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());
-        let page = cors::Page::of(&parts).map(|page| (page, self.api.bucket(&host_of(&parts), &path)));
-        let mut endpoint = "Unknown";
-        let done = self.serve(parts, body, info, &mut endpoint).await;
-        let mut response = done.unwrap_or_else(|failure| {
-            tracing::debug!(error = %failure, "request refused");
-            self.answer(failure, &path, &id, &method)
-        });
-        response.extensions_mut().insert(Endpoint(endpoint));
-        if let Some((page, Some(bucket))) = page {
-            Box::pin(page.admit(&self.gateway, &bucket, response.headers_mut())).await;
-        }
-        response
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let (parts, body) = request.into_parts();
+            let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());
+            let page = cors::Page::of(&parts).map(|page| (page, self.api.bucket(&host_of(&parts), &path)));
+            let mut endpoint = "Unknown";
+            let done = self.serve(parts, body, info, &mut endpoint).await;
+            let mut response = done.unwrap_or_else(|failure| {
+                tracing::debug!(error = %failure, "request refused");
+                self.answer(failure, &path, &id, &method)
+            });
+            response.extensions_mut().insert(Endpoint(endpoint));
+            if let Some((page, Some(bucket))) = page {
+                Box::pin(page.admit(&self.gateway, &bucket, response.headers_mut())).await;
+            }
+            response
+        })
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {

@@ -15,8 +15,8 @@ use crate::http::{date, percent};
 use crate::s3::S3Api;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::XmlWriter;
-use async_trait::async_trait;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::policy::arn_of_key;
 use hayloft_common::schema::KeyRow;
@@ -197,30 +197,36 @@ fn refusal(error: &S3Error, id: &str) -> XmlWriter {
     xml
 }
 
-#[async_trait]
 impl Handler for WithSts {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Response<ResponseBody> {
-        let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-        let is_ours = request.method() == Method::POST
-            && request.uri().path() == "/"
-            && kind.starts_with(b"application/x-www-form-urlencoded");
-        if !is_ours {
-            return self.s3.handle(request, info).await;
-        }
-        let (parts, body) = request.into_parts();
-        let mut action = "Unknown";
-        let (status, xml) = match Box::pin(self.answer(parts, body, &info, &mut action)).await {
-            Ok(xml) => (StatusCode::OK, xml),
-            Err(error) => {
-                let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
-                (status, refusal(&error, &info.id))
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let kind =
+                request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+            let is_ours = request.method() == Method::POST
+                && request.uri().path() == "/"
+                && kind.starts_with(b"application/x-www-form-urlencoded");
+            if !is_ours {
+                return self.s3.handle(request, info).await;
             }
-        };
-        let mut response = Response::new(ResponseBody::from(xml.finish()));
-        *response.status_mut() = status;
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/xml"));
-        response.extensions_mut().insert(Endpoint(action));
-        response
+            let (parts, body) = request.into_parts();
+            let mut action = "Unknown";
+            let (status, xml) = match Box::pin(self.answer(parts, body, &info, &mut action)).await {
+                Ok(xml) => (StatusCode::OK, xml),
+                Err(error) => {
+                    let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);
+                    (status, refusal(&error, &info.id))
+                }
+            };
+            let mut response = Response::new(ResponseBody::from(xml.finish()));
+            *response.status_mut() = status;
+            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/xml"));
+            response.extensions_mut().insert(Endpoint(action));
+            response
+        })
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {

@@ -16,7 +16,7 @@ use crate::http::{percent, vhost};
 use crate::s3::error::{Code, S3Error};
 use crate::s3::headers::REDIRECT;
 use crate::s3::op::{answer_read, opens};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Elsewhere, Protocol, Website};
 use http::request::Parts;
@@ -226,20 +226,25 @@ fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
     response
 }
 
-#[async_trait]
 impl Handler for Web {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Response<ResponseBody> {
-        let (parts, _) = request.into_parts();
-        let mut response = self.answer(&parts, &info).await;
-        if parts.method == Method::HEAD {
-            *response.body_mut() = ResponseBody::Empty;
-        }
-        response.extensions_mut().insert(Endpoint("Website"));
-        if let Some(page) = cors::Page::of(&parts) {
-            let bucket = self.bucket(&front::host_of(&parts));
-            page.admit(&self.gateway, &bucket, response.headers_mut()).await;
-        }
-        response
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let (parts, _) = request.into_parts();
+            let mut response = self.answer(&parts, &info).await;
+            if parts.method == Method::HEAD {
+                *response.body_mut() = ResponseBody::Empty;
+            }
+            response.extensions_mut().insert(Endpoint("Website"));
+            if let Some(page) = cors::Page::of(&parts) {
+                let bucket = self.bucket(&front::host_of(&parts));
+                page.admit(&self.gateway, &bucket, response.headers_mut()).await;
+            }
+            response
+        })
     }
 
     fn refuse(&self, _: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {

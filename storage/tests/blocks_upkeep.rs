@@ -2,7 +2,6 @@
 //! unreadable, and what is not needed goes.
 use crate::blocks_support::cluster::*;
 use crate::blocks_support::{block, memory};
-use async_trait::async_trait;
 use hayloft_common::env::{BlockingJob, Clock, Env, TaskFuture, TaskHandle, Tasks};
 use hayloft_common::hash::Hash;
 use hayloft_proto::body::Body;
@@ -249,7 +248,6 @@ async fn readers_do_not_notice_that_blocks_are_moved() {
 /// Works for a second in each step, and has always more to do.
 struct Busy(Arc<AtomicU64>);
 
-#[async_trait]
 impl Worker for Busy {
     fn name(&self) -> &'static str {
         "busy"

@@ -27,9 +27,9 @@ use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::tls::Tls;
 use crate::layout::{ApplyError, LayoutManager};
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use hayloft_common::config::{GatewayAdmin, Secret};
 use hayloft_common::telemetry::metric::{CONTENT_TYPE, Metrics};
 use hayloft_proto::admin::{Endpoint, ErrorBody};
@@ -186,14 +186,19 @@ impl Call {
     }
 }
 
-#[async_trait]
 impl Handler for Admin {
-    async fn handle(&self, request: Request<RequestBody>, _info: RequestInfo) -> Response<ResponseBody> {
-        let path = request.uri().path().to_owned();
-        match self.route(&path, request).await {
-            Ok(response) => response,
-            Err(error) => self.error(&path, &error),
-        }
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        _info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>> {
+        Box::pin(async move {
+            let path = request.uri().path().to_owned();
+            match self.route(&path, request).await {
+                Ok(response) => response,
+                Err(error) => self.error(&path, &error),
+            }
+        })
     }
 
     fn refuse(

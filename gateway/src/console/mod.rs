@@ -26,9 +26,9 @@ use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::{date, vhost};
 use crate::s3::{S3Api, S3Config};
 use answer::{Answer, Denied, answer};
-use async_trait::async_trait;
 use attempts::Attempts;
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use hayloft_common::config::{ConsoleConfig, RpcSecret};
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
@@ -460,17 +460,18 @@ fn confine(headers: &mut HeaderMap) {
     }
 }
 
-#[async_trait]
 impl Handler for Console {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Answer {
-        let done = self.route(request, &info).await;
-        let mut response =
-            done.unwrap_or_else(|denied| answer(denied.status, &json!({"message": denied.message})));
-        response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
-        if response.extensions().get::<Endpoint>().is_none() {
-            response.extensions_mut().insert(Endpoint("Console"));
-        }
-        response
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+        Box::pin(async move {
+            let done = self.route(request, &info).await;
+            let mut response =
+                done.unwrap_or_else(|denied| answer(denied.status, &json!({"message": denied.message})));
+            response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+            if response.extensions().get::<Endpoint>().is_none() {
+                response.extensions_mut().insert(Endpoint("Console"));
+            }
+            response
+        })
     }
 
     fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> Answer {
@@ -490,14 +491,15 @@ pub struct BesideAdmin {
     pub console: Arc<Console>,
 }
 
-#[async_trait]
 impl Handler for BesideAdmin {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Answer {
-        let path = request.uri().path();
-        if OF_ADMIN.contains(&path) || path.starts_with("/v") {
-            return self.admin.handle(request, info).await;
-        }
-        self.console.handle(request, info).await
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+        Box::pin(async move {
+            let path = request.uri().path();
+            if OF_ADMIN.contains(&path) || path.starts_with("/v") {
+                return self.admin.handle(request, info).await;
+            }
+            self.console.handle(request, info).await
+        })
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Answer {

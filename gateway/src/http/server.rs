@@ -11,8 +11,8 @@ use super::observe::{Endpoint, Finished, Observer};
 use super::places::{CLOSING, Place, Places};
 use super::proxies;
 use super::tls::Tls;
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hayloft_common::env::{BoxStream, Env, Listener};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
@@ -115,9 +115,15 @@ pub enum Refusal {
 }
 
 /// Answers the requests of a port. Dropping the future means that the client went away.
-#[async_trait]
+///
+/// Not an `async_trait`: under the lifetimes that it adds, the compiler proves anew for every future below that it is `Send`, which
+/// for a whole interface takes seconds in every build.
 pub trait Handler: Send + Sync + 'static {
-    async fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> Response<ResponseBody>;
+    fn handle(
+        &self,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'_, Response<ResponseBody>>;
 
     /// The answer to a request that the server refuses.
     fn refuse(

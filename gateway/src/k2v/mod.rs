@@ -19,8 +19,8 @@ use crate::domain::{DomainError, Gateway, Right};
 use crate::front::{self, Accepted, Action, Api, Front, FrontError, Head, Place, RequestFacts};
 use crate::http::body::ResponseBody;
 use crate::http::percent;
-use async_trait::async_trait;
 use error::{K2vFailure, K2vResult};
+use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use http::{HeaderMap, Response};
 use request::K2vRequest;
@@ -50,7 +50,6 @@ impl K2vApi {
     }
 }
 
-#[async_trait]
 impl Api for K2v {
     type Operation = (Operation, Target);
     type Failure = K2vFailure;
@@ -70,43 +69,48 @@ impl Api for K2v {
         percent::decode(name, false).ok().filter(|name| !name.is_empty())
     }
 
-    async fn run(&self, request: Accepted<(Operation, Target)>) -> K2vResult<Response<ResponseBody>> {
-        let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
-        if caller.key.is_none() {
-            return Err(FrontError::Auth(AuthError::Anonymous).into());
-        }
-        check_headers(&head.headers)?;
-        let right = if operation.writes() { Right::Write } else { Right::Read };
-        let action = Action { name: operation.name(), right };
-        let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
-        let facts = RequestFacts {
-            caller: &caller,
-            headers: &head.headers,
-            query: &head.query,
-            peer: &info.peer,
-            tls: info.tls,
-            now_secs,
-            creates: None,
-            version: None,
-            tags: &[],
-        };
-        let standing = front::may(&self.gateway, &facts, action, &target.bucket, None).await?.0;
-        let (bucket, was_given) = (standing.bucket, right.is_in(standing.given));
-        let (began, name, key) =
-            (Instant::now(), target.bucket.clone(), caller.key.map(|key| key.id.clone()));
-        let Head { query, headers, .. } = head;
-        let (body, slot) = (body.into(), info.slot);
-        let request = K2vRequest { operation, target, query, headers, payload, body, slot };
-        let answer =
-            op::Call { gateway: &self.gateway, bucket: &bucket, stop: &self.stop }.run(request).await?;
-        if was_given && began.elapsed() > SHORT {
-            // A poll may have waited for minutes: what it tells is for who may read it now.
-            let standing = self.gateway.control.standing(key.as_ref(), &name, false).await?;
-            if !right.is_in(standing.given) {
-                return Err(DomainError::AccessDenied { bucket: name, need: right }.into());
+    fn run(
+        &self,
+        request: Accepted<(Operation, Target)>,
+    ) -> BoxFuture<'_, K2vResult<Response<ResponseBody>>> {
+        Box::pin(async move {
+            let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
+            if caller.key.is_none() {
+                return Err(FrontError::Auth(AuthError::Anonymous).into());
             }
-        }
-        Ok(answer)
+            check_headers(&head.headers)?;
+            let right = if operation.writes() { Right::Write } else { Right::Read };
+            let action = Action { name: operation.name(), right };
+            let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
+            let facts = RequestFacts {
+                caller: &caller,
+                headers: &head.headers,
+                query: &head.query,
+                peer: &info.peer,
+                tls: info.tls,
+                now_secs,
+                creates: None,
+                version: None,
+                tags: &[],
+            };
+            let standing = front::may(&self.gateway, &facts, action, &target.bucket, None).await?.0;
+            let (bucket, was_given) = (standing.bucket, right.is_in(standing.given));
+            let (began, name, key) =
+                (Instant::now(), target.bucket.clone(), caller.key.map(|key| key.id.clone()));
+            let Head { query, headers, .. } = head;
+            let (body, slot) = (body.into(), info.slot);
+            let request = K2vRequest { operation, target, query, headers, payload, body, slot };
+            let answer =
+                op::Call { gateway: &self.gateway, bucket: &bucket, stop: &self.stop }.run(request).await?;
+            if was_given && began.elapsed() > SHORT {
+                // A poll may have waited for minutes: what it tells is for who may read it now.
+                let standing = self.gateway.control.standing(key.as_ref(), &name, false).await?;
+                if !right.is_in(standing.given) {
+                    return Err(DomainError::AccessDenied { bucket: name, need: right }.into());
+                }
+            }
+            Ok(answer)
+        })
     }
 
     fn answer(&self, failure: K2vFailure, place: Place<'_>) -> Response<ResponseBody> {

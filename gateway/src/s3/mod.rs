@@ -33,8 +33,8 @@ use crate::domain::Gateway;
 use crate::front::{Accepted, Api, Front, Head, Place};
 use crate::http::percent;
 use crate::http::vhost;
-use async_trait::async_trait;
 use error::{Code, S3Error, S3Result};
+use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use operation::Level;
@@ -66,7 +66,6 @@ pub struct Asked {
     headers: Option<HeaderMap>,
 }
 
-#[async_trait]
 impl Api for S3 {
     type Operation = Asked;
     type Failure = S3Error;
@@ -98,43 +97,46 @@ impl Api for S3 {
         Some(target.bucket).filter(|bucket| !bucket.is_empty())
     }
 
-    async fn run(&self, request: Accepted<Asked>) -> S3Result<S3Response> {
-        let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
-        let Asked { row, target: Target { bucket, object }, headers } = asked;
-        let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
-        strict::check(operation, &headers, self.config.disks_are_encrypted)?;
-        self.config.unknown.check(operation, &headers, &head.query)?;
-        let url = match &self.config.auth.public {
-            Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
-            None => [if info.tls { "https://" } else { "http://" }, &head.host, &head.path].concat(),
-        };
-        let (query, body) = (head.query, body.into());
-        let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
-        let (peer, tls) = (info.peer, info.tls);
-        let request = S3Request {
-            operation,
-            caller,
-            bucket,
-            object,
-            query,
-            headers,
-            url,
-            id: info.id,
-            peer,
-            tls,
-            now_secs,
-            payload,
-            body,
-        };
-        let change = operation.changes_bucket().then(|| {
-            let who = request.caller.key.as_ref().map_or("the operator", |key| &key.name.value).to_owned();
-            (who, format!("{} {}", operation.name, request.bucket))
-        });
-        let response = op::run(self.gateway.clone(), self.config.clone(), request, &row.function).await?;
-        if let Some((who, what)) = change {
-            self.gateway.events.changed(&who, what);
-        }
-        Ok(response)
+    fn run(&self, request: Accepted<Asked>) -> BoxFuture<'_, S3Result<S3Response>> {
+        Box::pin(async move {
+            let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
+            let Asked { row, target: Target { bucket, object }, headers } = asked;
+            let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
+            strict::check(operation, &headers, self.config.disks_are_encrypted)?;
+            self.config.unknown.check(operation, &headers, &head.query)?;
+            let url = match &self.config.auth.public {
+                Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
+                None => [if info.tls { "https://" } else { "http://" }, &head.host, &head.path].concat(),
+            };
+            let (query, body) = (head.query, body.into());
+            let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
+            let (peer, tls) = (info.peer, info.tls);
+            let request = S3Request {
+                operation,
+                caller,
+                bucket,
+                object,
+                query,
+                headers,
+                url,
+                id: info.id,
+                peer,
+                tls,
+                now_secs,
+                payload,
+                body,
+            };
+            let change = operation.changes_bucket().then(|| {
+                let who =
+                    request.caller.key.as_ref().map_or("the operator", |key| &key.name.value).to_owned();
+                (who, format!("{} {}", operation.name, request.bucket))
+            });
+            let response = op::run(self.gateway.clone(), self.config.clone(), request, &row.function).await?;
+            if let Some((who, what)) = change {
+                self.gateway.events.changed(&who, what);
+            }
+            Ok(response)
+        })
     }
 
     fn answer(&self, error: S3Error, place: Place<'_>) -> S3Response {

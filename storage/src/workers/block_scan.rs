@@ -16,7 +16,6 @@ use crate::node::Node;
 use crate::rounds::{BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
-use async_trait::async_trait;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{TableId, place_of_block};
 use parking_lot::Mutex;
@@ -53,7 +52,6 @@ const REFERENCES: u8 = 0;
 const INDEX: u8 = 1;
 const FILES: u8 = 2;
 
-#[async_trait]
 impl Worker for BlockScan {
     fn name(&self) -> &'static str {
         NAME

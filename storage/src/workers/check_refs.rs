@@ -20,7 +20,6 @@ use super::{Background, Next, Report, Worker, WorkerError, pull};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -48,7 +47,6 @@ impl Default for CheckRefs {
     }
 }
 
-#[async_trait]
 impl Worker for CheckRefs {
     fn name(&self) -> &'static str {
         NAME

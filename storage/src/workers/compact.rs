@@ -15,7 +15,6 @@ use super::{Background, Next, Report, Worker, WorkerError};
 use crate::blocks::{DiskId, Location};
 use crate::meta::Space;
 use crate::node::Node;
-use async_trait::async_trait;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use parking_lot::Mutex;
@@ -67,7 +66,6 @@ struct Chosen {
     damaged: bool,
 }
 
-#[async_trait]
 impl Worker for Compaction {
     fn name(&self) -> &'static str {
         NAME

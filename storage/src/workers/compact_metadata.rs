@@ -8,7 +8,6 @@
 use super::{Background, Next, Report, Worker, WorkerError, forget, tombstones};
 use crate::meta::{MetaError, SpaceStats};
 use crate::node::Node;
-use async_trait::async_trait;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +33,6 @@ pub fn start(background: &Arc<Background>) {
     background.workers.wake(NAME);
 }
 
-#[async_trait]
 impl Worker for MetadataCompaction {
     fn name(&self) -> &'static str {
         NAME

@@ -14,7 +14,6 @@ use super::{Background, Next, Report, Worker, WorkerError};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
-use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -63,7 +62,6 @@ impl Default for DropVersions {
     }
 }
 
-#[async_trait]
 impl Worker for DropVersions {
     fn name(&self) -> &'static str {
         NAME

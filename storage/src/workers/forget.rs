@@ -17,7 +17,6 @@ use super::background::BLOCK_RESYNC;
 use super::pull::{self, Ready};
 use super::{Background, Next, Report, Worker, WorkerError, late_disk, layout_sync, promises};
 use crate::commit::Job;
-use async_trait::async_trait;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -40,7 +39,6 @@ pub struct PartitionDrop {
     emptied: Mutex<BTreeSet<Partition>>,
 }
 
-#[async_trait]
 impl Worker for PartitionDrop {
     fn name(&self) -> &'static str {
         NAME

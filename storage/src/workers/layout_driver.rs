@@ -13,7 +13,6 @@
 use super::worker::start as start_worker;
 use super::{Background, Next, Report, Worker, WorkerError, late_disk};
 use crate::node::Node;
-use async_trait::async_trait;
 use hayloft_common::layout::{ActiveLayout, WaitReason, may_advance, waits_for};
 use hayloft_proto::agree::{AgreeError, Agreement};
 use parking_lot::Mutex;
@@ -61,7 +60,6 @@ pub fn start(background: &Arc<Background>) {
     });
 }
 
-#[async_trait]
 impl Worker for LayoutDriver {
     fn name(&self) -> &'static str {
         NAME

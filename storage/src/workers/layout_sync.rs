@@ -16,7 +16,6 @@ use super::pull::{self, Compared, Source};
 use super::{Background, Next, Report, Worker, WorkerError, needed, promises};
 use crate::layout_store::SyncedError;
 use crate::node::Node;
-use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -116,7 +115,6 @@ impl State {
     }
 }
 
-#[async_trait]
 impl Worker for LayoutSync {
     fn name(&self) -> &'static str {
         NAME

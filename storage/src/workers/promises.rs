@@ -12,7 +12,6 @@ use crate::commit::Job;
 use crate::meta::KeyRange;
 use crate::node::Node;
 use crate::tables::{conditional, promise};
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
@@ -136,7 +135,6 @@ impl Promises {
     }
 }
 
-#[async_trait]
 impl Worker for Promises {
     fn name(&self) -> &'static str {
         NAME

@@ -10,7 +10,6 @@ use super::{Background, Next, Report, Worker, WorkerError};
 use crate::blocks::{DiskId, Location};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
-use async_trait::async_trait;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use std::collections::BTreeMap;
@@ -34,7 +33,6 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.ask_for_round(NAME).await
 }
 
-#[async_trait]
 impl Worker for Rebalance {
     fn name(&self) -> &'static str {
         NAME

@@ -5,7 +5,6 @@ use super::pull::reading;
 use super::{Background, Next, Report, Worker, WorkerError};
 use crate::commit::Job;
 use crate::tables::recount;
-use async_trait::async_trait;
 use hayloft_common::layout::Partition;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -29,7 +28,6 @@ pub struct Recount {
     next: Mutex<Option<(u16, usize)>>,
 }
 
-#[async_trait]
 impl Worker for Recount {
     fn name(&self) -> &'static str {
         NAME

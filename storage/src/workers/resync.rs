@@ -24,7 +24,6 @@ use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::block;
@@ -88,7 +87,6 @@ struct State {
     has_read_ahead: bool,
 }
 
-#[async_trait]
 impl Worker for Resync {
     fn name(&self) -> &'static str {
         NAME

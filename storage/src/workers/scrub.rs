@@ -17,7 +17,6 @@ use crate::meta::Space;
 use crate::node::Node;
 use crate::rounds::Round;
 use crate::tables::TablesError;
-use async_trait::async_trait;
 use hayloft_common::codec::{self, Format};
 use hayloft_common::hash::Hash;
 use parking_lot::Mutex;
@@ -144,7 +143,6 @@ pub async fn variables(background: &Arc<Background>) -> Result<BTreeMap<String, 
     ]))
 }
 
-#[async_trait]
 impl Worker for Scrub {
     fn name(&self) -> &'static str {
         NAME

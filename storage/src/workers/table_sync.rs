@@ -8,7 +8,6 @@
 use super::pull::{self, Source};
 use super::{Background, Next, Report, Worker, WorkerError};
 use crate::node::Node;
-use async_trait::async_trait;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition};
@@ -131,7 +130,6 @@ impl Peers {
     }
 }
 
-#[async_trait]
 impl Worker for TableSync {
     fn name(&self) -> &'static str {
         NAME

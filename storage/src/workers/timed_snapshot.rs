@@ -2,7 +2,6 @@
 
 use super::{Background, Next, Report, Worker, WorkerError};
 use crate::snapshot::{SnapshotError, Snapshots};
-use async_trait::async_trait;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +31,6 @@ impl Timed {
     }
 }
 
-#[async_trait]
 impl Worker for Timed {
     fn name(&self) -> &'static str {
         "metadata snapshot"

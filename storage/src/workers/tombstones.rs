@@ -17,7 +17,6 @@ use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
 use crate::tables::stored::Stored;
 use crate::tables::with_row;
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::NodeId;
@@ -103,7 +102,6 @@ struct Batch {
     tombstones: Vec<Tombstone>,
 }
 
-#[async_trait]
 impl Worker for Tombstones {
     fn name(&self) -> &'static str {
         NAME

@@ -3,7 +3,6 @@
 use super::background::Background;
 use super::error::WorkerError;
 use super::registry::{Report, Slot};
-use async_trait::async_trait;
 use hayloft_common::env::BackOff;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +21,6 @@ pub enum Next {
 
 /// One kind of background work on one node. It keeps what must outlive the process in the metadata engine, never in itself:
 /// it may be stopped between any two awaits.
-#[async_trait]
 pub trait Worker: Send + Sync + 'static {
     /// Its name for the operator; unique on a node. Its tranquility is the variable `NAME-tranquility`.
     fn name(&self) -> &'static str;
@@ -33,7 +31,11 @@ pub trait Worker: Send + Sync + 'static {
     }
 
     /// A bounded piece of work.
-    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError>;
+    fn step(
+        &self,
+        background: &Arc<Background>,
+        report: &Report,
+    ) -> impl Future<Output = Result<Next, WorkerError>> + Send;
 }
 
 /// Starts a worker; it ends with the node's tasks.

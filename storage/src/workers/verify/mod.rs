@@ -16,7 +16,6 @@ mod rows;
 pub use findings::Verification;
 
 use super::{Background, Next, Report, Worker, WorkerError};
-use async_trait::async_trait;
 use findings::{Cursor, Found};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
@@ -38,7 +37,6 @@ pub fn start(background: &Arc<Background>) {
 /// The worker.
 pub struct Verify;
 
-#[async_trait]
 impl Worker for Verify {
     fn name(&self) -> &'static str {
         NAME
