@@ -15,7 +15,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
-from conftest import AWS, BIN, wait_for
+from conftest import AWS, BIN, has_ended, wait_for
 
 MIB = 1 << 20
 
@@ -304,21 +304,19 @@ def test_commands_run_one_at_a_time(locks, tmp_path):
 
 
 def test_a_command_is_renewed_for_and_killed_when_the_lock_is_lost(locks, s3, bucket, tmp_path):
-    alive = tmp_path / "alive"
-    script = f"while true; do date +%s > {alive}; sleep 0.1; done"
+    pid = tmp_path / "pid"
+    script = f"echo $$ > {pid}; while true; do sleep 0.1; done"
     words = locks.words("run", "--lease", "3s", "--", "sh", "-c", script)
     run = subprocess.Popen(words, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
     try:
-        time.sleep(6)
+        time.sleep(6)  # Two leases.
+        assert not has_ended(int(pid.read_text()))
         assert run.poll() is None and locks.acquire("--wait", "0s") == (75, None)
         # Somebody takes the lock by force.
         state = json.loads(get(s3, bucket, "a lock"))
         s3.put_object(Bucket=bucket, Key="a lock", Body=json.dumps({**state, "token": "thief"}).encode())
         assert run.wait(20) == 76
-        time.sleep(0.5)
-        last = alive.read_text()
-        time.sleep(1.5)
-        assert alive.read_text() == last, "the command lives on"
+        wait_for(lambda: has_ended(int(pid.read_text())), timeout=2)
     finally:
         run.kill()
 

@@ -153,6 +153,11 @@ class Life:
                 return None
             raise
 
+    def go_on(self) -> None:
+        """Waits until the applications have done some more."""
+        enough = self.reads + 100
+        wait_for(lambda: self.reads >= enough or self.failed)
+
     def live(self, part: int) -> None:
         dice = random.Random(part)
         while not self.is_over.is_set():
@@ -200,16 +205,16 @@ def test_a_store_moves_while_gateways_die_and_the_old_one_is_cut_off(
         with concurrent.futures.ThreadPoolExecutor(4) as pool:
             done = [pool.submit(life.live, part) for part in range(4)]
             try:
-                time.sleep(2)
+                life.go_on()
                 victim = home.processes("gateway")[1]
                 home.kill(victim)
-                time.sleep(1)
+                life.go_on()
                 life.is_cut.set()
                 os.kill(gateway, signal.SIGSTOP)
                 time.sleep(cut)
                 os.kill(gateway, signal.SIGCONT)
                 home.restart(victim)
-                time.sleep(2)
+                time.sleep(2)  # No longer may reads fail once the old store is back.
                 life.is_cut.clear()
                 wait_for(lambda: home.ctl("bucket", "origin", "status", "all")["filled"], timeout=120 + count / 50)
             finally:
