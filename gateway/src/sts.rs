@@ -203,18 +203,17 @@ impl Handler for WithSts {
         request: Request<RequestBody>,
         info: RequestInfo,
     ) -> BoxFuture<'_, Response<ResponseBody>> {
+        let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+        let is_ours = request.method() == Method::POST
+            && request.uri().path() == "/"
+            && kind.starts_with(b"application/x-www-form-urlencoded");
+        if !is_ours {
+            return self.s3.handle(request, info);
+        }
         Box::pin(async move {
-            let kind =
-                request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-            let is_ours = request.method() == Method::POST
-                && request.uri().path() == "/"
-                && kind.starts_with(b"application/x-www-form-urlencoded");
-            if !is_ours {
-                return self.s3.handle(request, info).await;
-            }
             let (parts, body) = request.into_parts();
             let mut action = "Unknown";
-            let (status, xml) = match Box::pin(self.answer(parts, body, &info, &mut action)).await {
+            let (status, xml) = match self.answer(parts, body, &info, &mut action).await {
                 Ok(xml) => (StatusCode::OK, xml),
                 Err(error) => {
                     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::BAD_REQUEST);

@@ -493,13 +493,11 @@ pub struct BesideAdmin {
 
 impl Handler for BesideAdmin {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
-        Box::pin(async move {
-            let path = request.uri().path();
-            if OF_ADMIN.contains(&path) || path.starts_with("/v") {
-                return self.admin.handle(request, info).await;
-            }
-            self.console.handle(request, info).await
-        })
+        let path = request.uri().path();
+        if OF_ADMIN.contains(&path) || path.starts_with("/v") {
+            return self.admin.handle(request, info);
+        }
+        self.console.handle(request, info)
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Answer {
