@@ -316,7 +316,7 @@ def test_a_command_is_renewed_for_and_killed_when_the_lock_is_lost(locks, s3, bu
         state = json.loads(get(s3, bucket, "a lock"))
         s3.put_object(Bucket=bucket, Key="a lock", Body=json.dumps({**state, "token": "thief"}).encode())
         assert run.wait(20) == 76
-        wait_for(lambda: has_ended(int(pid.read_text())), timeout=2)
+        wait_for(lambda: has_ended(int(pid.read_text())), timeout=0.5)
     finally:
         run.kill()
 
