@@ -5,42 +5,24 @@ import pathlib
 import subprocess
 import time
 
-from conftest import BIN, Cluster
-
-# The system's own calls, until the file that FAILS names is there.
-FAILING = r"""
-#include <errno.h>
-#include <stdlib.h>
-#include <sys/syscall.h>
-#include <unistd.h>
-static int sync_as(long call, int fd) {
-    const char *fails = getenv("FAILS");
-    if (fails && access(fails, F_OK) == 0) { errno = EIO; return -1; }
-    return syscall(call, fd);
-}
-int fsync(int fd) { return sync_as(SYS_fsync, fd); }
-int fdatasync(int fd) { return sync_as(SYS_fdatasync, fd); }
-"""
+from conftest import BIN, Cluster, wait_for
+from syncs import Syncs
 
 
 def test_a_node_trusts_nothing_after_a_failed_sync(own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
-    source, library, fails, log = (tmp_path / name for name in ["failing.c", "failing.so", "fails", "victim.log"])
-    source.write_text(FAILING)
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    syncs, log = Syncs(tmp_path), tmp_path / "victim.log"
     cluster = own_cluster.start()
     s3, bucket = cluster.client(retries={"max_attempts": 10}), cluster.s3["bucket"]
     victim = cluster.processes("storage")[0]
     cluster.kill(victim)
     command = [BIN / "hayloft-storage", "--config", cluster.info["config"][victim["name"]]]
-    env = {**os.environ, "LD_PRELOAD": str(library), "FAILS": str(fails)}
     with log.open("wb") as out:
-        process = subprocess.Popen(command, env=env, stdout=out, stderr=out)
+        process = subprocess.Popen(command, env={**os.environ, **syncs.env}, stdout=out, stderr=out)
     try:
         for n in range(20):
             s3.put_object(Bucket=bucket, Key=f"before/{n}", Body=b"hay")
-        while "storage node is up" not in log.read_text():
-            time.sleep(0.1)
-        fails.touch()
+        wait_for(lambda: "storage node is up" in log.read_text())
+        syncs.fail.touch()
         end = time.monotonic() + 60
         while process.poll() is None:
             assert time.monotonic() < end, log.read_text()[-3000:]

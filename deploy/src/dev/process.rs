@@ -29,6 +29,8 @@ struct Running {
     config: PathBuf,
     #[serde(skip)]
     log: PathBuf,
+    #[serde(skip)]
+    is_gateway: bool,
 }
 
 /// The daemons that this process started and that still run.
@@ -88,7 +90,13 @@ impl Fleet {
         let mut child = command.spawn().with_context(|| format!("cannot start {}", node.name))?;
         let pid =
             child.id().with_context(|| format!("{} ended at once: see {}", node.name, log.display()))?;
-        self.running.push(Running { name: node.name.clone(), pid, config: node.config(&self.dir), log });
+        self.running.push(Running {
+            name: node.name.clone(),
+            pid,
+            config: node.config(&self.dir),
+            log,
+            is_gateway: node.role == Role::Gateway,
+        });
         write_private(&self.dir.join("pids.json"), &serde_json::to_vec(&self.running)?)?;
         let (exit, name) = (self.exit.clone(), node.name.clone());
         self.env.spawn("wait for a daemon", async move {
@@ -141,30 +149,38 @@ impl Fleet {
         }
     }
 
-    /// Asks every daemon to stop, waits, and kills those that do not.
+    /// Stops every daemon. Gateways go first: the requests that they let end need the storage nodes.
     pub(super) async fn stop(mut self) -> anyhow::Result<()> {
-        for daemon in &self.running {
+        let mut killed = self.stop_those(|daemon| daemon.is_gateway).await;
+        killed.extend(self.stop_those(|daemon| !daemon.is_gateway).await);
+        anyhow::ensure!(
+            killed.is_empty(),
+            "did not stop within {} s and were killed: {}",
+            STOP_TIMEOUT.as_secs(),
+            killed.join(", ")
+        );
+        super::remove_if_there(&self.dir.join("pids.json"))
+    }
+
+    /// Asks some daemons to stop, waits, and kills those that do not; their names.
+    async fn stop_those(&mut self, is_meant: impl Fn(&Running) -> bool) -> Vec<String> {
+        for daemon in self.running.iter().filter(|daemon| is_meant(daemon)) {
             signal(daemon.pid, Signal::TERM);
         }
         let all = async {
-            while !self.running.is_empty() {
+            while self.running.iter().any(&is_meant) {
                 let Some((name, _)) = self.exits.recv().await else { break };
                 self.running.retain(|daemon| daemon.name != name);
             }
         };
-        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_ok() {
-            return super::remove_if_there(&self.dir.join("pids.json"));
-        }
         let mut names = Vec::new();
-        for daemon in &self.running {
-            signal(daemon.pid, Signal::KILL);
-            names.push(daemon.name.as_str());
+        if tokio::time::timeout(STOP_TIMEOUT, all).await.is_err() {
+            for daemon in self.running.iter().filter(|daemon| is_meant(daemon)) {
+                signal(daemon.pid, Signal::KILL);
+                names.push(daemon.name.clone());
+            }
         }
-        anyhow::bail!(
-            "did not stop within {} s and were killed: {}",
-            STOP_TIMEOUT.as_secs(),
-            names.join(", ")
-        )
+        names
     }
 }
 
@@ -253,8 +269,13 @@ mod tests {
         while !runs_with(ours.id(), &config) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let entry =
-            |name: &str, pid| Running { name: name.into(), pid, config: config.clone(), log: "".into() };
+        let entry = |name: &str, pid| Running {
+            name: name.into(),
+            pid,
+            config: config.clone(),
+            log: "".into(),
+            is_gateway: false,
+        };
         let pids = serde_json::to_vec(&[entry("a", ours.id()), entry("b", stranger.id())]).unwrap();
         std::fs::write(dir.path().join("pids.json"), pids).unwrap();
         stop_leftovers(dir.path()).await.unwrap();
