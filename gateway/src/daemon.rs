@@ -31,7 +31,7 @@ use hayloft_common::service;
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::telemetry::metric::{
     ApiMetrics, BlockBufferMetrics, ClusterMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics,
-    certificate_end, peer_rtt,
+    certificate_end, peer_rtt, waiting_polls,
 };
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
@@ -397,6 +397,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;
     let rtt = peer_rtt(metrics)?;
+    let polls = waiting_polls(metrics)?;
     let certificate = admin.tls.is_some().then(|| certificate_end(metrics)).transpose()?;
     if let hayloft_common::config::Compression::Level(level) = config.compression_level {
         buffers.compression_level.set(i64::from(level));
@@ -418,6 +419,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
         gauges.set_replication_factor(layout.current.parameters.replication_factor);
         let (uploads, downloads) = admin.gateway.free_memory();
         buffers.ram_buffer_free_kb.set(as_i64((uploads + downloads) / 1024));
+        polls.set(as_i64(admin.gateway.items.waiting_polls()));
         let ends = admin.tls.as_ref().and_then(|tls| tls.ends_secs());
         if let (Some(certificate), Some(ends)) = (&certificate, ends) {
             certificate.set(i64::try_from(ends).unwrap_or(i64::MAX));

@@ -1,4 +1,5 @@
 //! Keys and buckets: rights, names, and what a cache may and may not say.
+use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::schema::{KeyId, Permissions};
@@ -88,18 +89,17 @@ async fn rights_are_given_and_taken_and_a_refusal_is_never_from_the_cache() {
 #[tokio::test(start_paused = true)]
 async fn a_right_taken_elsewhere_stops_working_soon() {
     let store = Arc::new(Replicas::new(3, 3));
-    let (here, there) = (gateway(&store), gateway(&store));
+    let env = Watch::new().env();
+    let [here, there] = [(); 2].map(|()| Gateway::new(env.clone(), store.clone(), config()));
     let owner = key(&here, true).await;
     let bucket = here.control.create_bucket_as(&owner, "shared").await.unwrap();
     authorize(&here, &owner, "shared", Right::Read).await.unwrap();
     there.control.deny(bucket.id(), &owner, Permissions::ALL).await.unwrap();
     let mut seconds = 0;
     while authorize(&here, &owner, "shared", Right::Read).await.is_ok() {
-        // The cache's ages are of the real clock, the refresh of tokio's: let both pass.
-        std::thread::sleep(std::time::Duration::from_millis(600));
-        tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         seconds += 1;
-        assert!(seconds < 10, "the right still works");
+        assert!(seconds <= 6, "the right still works");
     }
 }
 

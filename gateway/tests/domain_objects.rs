@@ -2,6 +2,7 @@
 
 use crate::domain_support::*;
 use crate::replicas::Replicas;
+use crate::waiting::until;
 use futures::StreamExt as _;
 use hayloft_common::schema::{ChecksumAlgorithm, ObjectData};
 use hayloft_gateway::domain::{BodyError, BodyFault, ChecksumRequest, CopyObject, DomainError, Expected};
@@ -232,11 +233,7 @@ async fn many_transfers_share_little_memory_and_give_it_all_back() {
     stream.next().await.unwrap().unwrap();
     drop(stream);
     // What was aborted lets go at its next await.
-    for _ in 0..100 {
-        tokio::task::yield_now().await;
-    }
-    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    assert_eq!(gateway.free_memory(), before);
+    until("all memory is free again", async || gateway.free_memory() == before).await;
 }
 
 #[tokio::test]

@@ -1,9 +1,9 @@
 //! Polls over HTTP: what wakes them, what ends them, and that they stand in nobody's way.
 
-use crate::s3_support::{Answer, Client, ask, k2v_world};
+use crate::s3_support::{Answer, Client, World, ask, k2v_world};
+use crate::waiting::until;
 use hayloft_common::config::K2vApiConfig;
 use serde_json::{Value, json};
-use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinHandle;
 
@@ -14,6 +14,10 @@ fn in_background(client: &Client, ask: crate::s3_support::Ask) -> JoinHandle<Ans
     let client = client.clone();
     #[expect(clippy::disallowed_methods, reason = "the test's own task")]
     tokio::spawn(async move { client.send(ask).await })
+}
+
+async fn until_waiting(world: &World, polls: usize) {
+    until("so many polls wait", async || world.gateway.items.waiting_polls() == polls).await;
 }
 
 fn json_of(answer: &Answer) -> Value {
@@ -33,7 +37,7 @@ async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
     let poll = |token: &str, secs: &str| ask("GET", &format!("{AT}&causality_token={token}&timeout={secs}"));
     assert_eq!(c.send(poll(&first, "0")).await.expect(304).body, b"");
     let waiting = in_background(c, poll(&first, "20").header("accept", "application/octet-stream"));
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_waiting(&world, 1).await;
     assert!(!waiting.is_finished());
     c.send(ask("PUT", AT).body("two").header(TOKEN, &first)).await.expect(204);
     let woken = waiting.await.unwrap().expect(200);
@@ -59,7 +63,7 @@ async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
     let marker = empty["seenMarker"].as_str().unwrap();
     c.send(poll(&json!({"seenMarker": marker, "timeout": 0}))).await.expect(304);
     let waiting = in_background(c, poll(&json!({"seenMarker": marker, "timeout": 20})));
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_waiting(&world, 1).await;
     c.send(ask("PUT", AT).body("v")).await.expect(204);
     let news = json_of(&waiting.await.unwrap().expect(200));
     assert_eq!((&news["items"][0]["sk"], &news["items"][0]["v"]), (&json!("s"), &json!(["dg=="])));
@@ -96,9 +100,9 @@ async fn polls_take_no_place_among_requests_and_are_limited_on_their_own() {
     let seen = token(c).await;
     let poll = || ask("GET", &format!("{AT}&causality_token={seen}&timeout=60"));
     let mut waiting = Vec::new();
-    for _ in 0..20 {
+    for polls in 1..=20 {
         waiting.push(in_background(c, poll()));
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        until_waiting(&world, polls).await;
     }
     let refused = c.send(poll()).await;
     assert_eq!((refused.status, json_of(&refused)["code"].as_str()), (503, Some("SlowDown")));
@@ -118,8 +122,8 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
     let body = json!({"seenMarker": all["seenMarker"], "timeout": 20});
     let waiting: Vec<_> = (0..20).map(|_| in_background(c, poll(&body))).collect();
     let other =
-        in_background(c, poll(&json!({"seenMarker": all["seenMarker"], "prefix": "x", "timeout": 1})));
-    tokio::time::sleep(Duration::from_millis(300)).await;
+        in_background(c, poll(&json!({"seenMarker": all["seenMarker"], "prefix": "x", "timeout": 20})));
+    until_waiting(&world, 21).await;
     let before = store.items.calls("poll_range");
     c.send(ask("PUT", AT).body("v")).await.expect(204);
     let mut answers = Vec::new();
@@ -127,6 +131,7 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
         answers.push(json_of(&poll.await.unwrap().expect(200)));
     }
     assert!(answers.iter().all(|answer| *answer == answers[0] && answer["items"][0]["v"] == json!(["dg=="])));
+    world.stop.cancel();
     other.await.unwrap().expect(304);
     // One look of those that wait together, one of the other range.
     assert_eq!(store.items.calls("poll_range") - before, 2);
@@ -136,11 +141,8 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
 async fn more_requests_at_once_than_allowed_are_refused_in_json() {
     let (world, _) = k2v_world(K2vApiConfig::default(), |server| server.max_requests = 1).await;
     let c = &world.client;
-    let slow = ask("PUT", AT).header("content-length", "6").payload("UNSIGNED-PAYLOAD");
-    let mut stream = tokio::net::TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&slow).text.as_bytes()).await.unwrap();
+    let mut stream = c.begin(ask("PUT", AT).header("content-length", "6")).await;
     stream.write_all(b"abc").await.unwrap();
-    tokio::time::sleep(Duration::from_millis(100)).await;
     let refused = c.send(ask("GET", AT)).await;
     assert_eq!((refused.status, json_of(&refused)["code"].as_str()), (503, Some("SlowDown")));
     stream.write_all(b"def").await.unwrap();
@@ -157,17 +159,12 @@ async fn a_poll_ends_when_its_client_goes_or_the_gateway_stops() {
     let seen = token(c).await;
     let poll = || ask("GET", &format!("{AT}&causality_token={seen}&timeout=60"));
     let gone = in_background(c, poll());
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until_waiting(&world, 1).await;
     c.send(poll()).await.expect(503);
     gone.abort();
-    let waiting = loop {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        let next = in_background(c, poll());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        if !next.is_finished() {
-            break next;
-        }
-    };
+    until_waiting(&world, 0).await;
+    let waiting = in_background(c, poll());
+    until_waiting(&world, 1).await;
     world.stop.cancel();
     waiting.await.unwrap().expect(304);
 }

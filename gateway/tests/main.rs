@@ -34,3 +34,4 @@ mod s3_settings;
 mod s3_signature_vectors;
 mod s3_support;
 mod s3_versions;
+mod waiting;

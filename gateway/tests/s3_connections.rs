@@ -1,6 +1,7 @@
 //! Connections: HTTP/2 over TLS, several requests on one, and what shutdown does to them.
 
 use crate::s3_support::{ask, noise, raw, world, world_of};
+use crate::waiting::until;
 use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_gateway::http::tls::{Tls, TlsFiles};
@@ -9,7 +10,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -80,15 +80,10 @@ async fn shutdown_lets_a_request_finish_and_takes_no_new_ones() {
     let world = world().await;
     let c = &world.client;
     c.send(ask("PUT", "/bucket")).await.expect(200);
-    let put = ask("PUT", "/bucket/k").header("content-length", "6").payload("UNSIGNED-PAYLOAD");
-    let mut stream = TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&put).text.as_bytes()).await.unwrap();
+    let mut stream = c.begin(ask("PUT", "/bucket/k").header("content-length", "6")).await;
     stream.write_all(b"abc").await.unwrap();
-    // Let the request begin.
-    tokio::time::sleep(Duration::from_millis(100)).await;
     world.stop.cancel();
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(TcpStream::connect(&c.addr).await.is_err(), "the port is closed");
+    until("the port is closed", async || TcpStream::connect(&c.addr).await.is_err()).await;
     stream.write_all(b"def").await.unwrap();
     crate::s3_support::read_answer(&mut stream, false).await.expect(200);
 }

@@ -1,11 +1,11 @@
 //! Object lock over S3.
 
 use crate::s3_support::{Client, World, ask, world};
+use crate::waiting;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_common::schema::Permissions;
 use hayloft_gateway::domain::NewKey;
-use std::time::Duration;
 
 fn soon(secs: u64) -> String {
     write_iso(Env::real().wall_millis() + secs * 1000)
@@ -104,13 +104,14 @@ async fn what_is_retained_stays_until_its_time() {
     assert!(answer.text().contains("<Code>AccessDenied</Code>"), "{}", answer.text());
     c.send(bypass()).await.expect(204);
 
-    let id = put(&world, &[(mode, "COMPLIANCE"), (date, &soon(2))]).await;
+    let end = soon(2);
+    let id = put(&world, &[(mode, "COMPLIANCE"), (date, &end)]).await;
     let bypass = || {
         ask("DELETE", &format!("/box/k?versionId={id}")).header("x-amz-bypass-governance-retention", "true")
     };
     c.send(bypass()).await.expect_error(403, "AccessDenied");
-    tokio::time::sleep(Duration::from_millis(2100)).await;
-    c.send(bypass()).await.expect(204);
+    waiting::until("the lock has ended", async || c.send(bypass()).await.status == 204).await;
+    assert!(soon(0) >= end, "it ended before its time");
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ import time
 import urllib.request
 
 import pytest
-from conftest import BIN, ROOT
-from k2v_http import K2V, b64
+from conftest import BIN, ROOT, wait_for
+from k2v_http import K2V, b64, waiting_polls
 
 JSON, RAW = "application/json", "application/octet-stream"
 BOTH = f"{JSON}, {RAW}"
@@ -301,7 +301,7 @@ def test_a_poll_of_an_item_brings_what_is_newer_than_its_token(cluster, k2v):
     first = k2v.get("p", "s").token
     assert k2v.poll("p", "s", first, 0).status == 304
     waiting = later(k2v.poll, "p", "s", first, 30, RAW)
-    time.sleep(0.5)
+    wait_for(lambda: waiting_polls(cluster) == 1)
     assert not waiting.done()
     other.put("p", "s", b"two", first)
     woken = waiting()
@@ -323,7 +323,7 @@ def test_a_poll_of_a_range_brings_all_then_what_changes(cluster, k2v):
     assert empty.status == 200 and empty.json["items"] == []
     marker = empty.json["seenMarker"]
     waiting = later(k2v.poll_range, "p", {"seenMarker": marker, "timeout": 30}, "SEARCH")
-    time.sleep(0.5)
+    wait_for(lambda: waiting_polls(cluster) == 1)
     assert not waiting.done()
     k2v.put("elsewhere", "x", b"no news")
     other.put("p", "b", b"news")
@@ -351,7 +351,7 @@ def test_many_pollers_wake_up_for_one_write(cluster, k2v):
     k2v.put("p", "s", b"one")
     seen = k2v.get("p", "s").token
     pollers = [later(K2V(cluster, k2v.bucket, gateway=i % 2).poll, "p", "s", seen, 60, RAW) for i in range(200)]
-    time.sleep(1)
+    wait_for(lambda: waiting_polls(cluster) == 200)
     assert not any(poller.done() for poller in pollers)
     assert k2v.put("p", "s", b"two", seen).status == 204
     assert {poller().body for poller in pollers} == {b"two"}

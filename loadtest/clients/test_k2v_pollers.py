@@ -2,14 +2,14 @@
 
 import asyncio
 import concurrent.futures
-import os
 import pathlib
 import resource
 import urllib.parse
 
 import pytest
 from botocore.awsrequest import AWSRequest
-from k2v_http import K2V, K2VAuth
+from conftest import wait_for
+from k2v_http import K2V, K2VAuth, waiting_polls
 
 POLLERS = 10_000
 # Of the gateway, for each poller: mostly the connection's.
@@ -39,8 +39,7 @@ def test_ten_thousand_pollers_wait_on_one_gateway_and_wake_up_for_one_write(own_
     token = k2v.get("p", "s").token
     head = signed_poll(k2v, token)
     address = urllib.parse.urlparse(k2v.url)
-    gateway = pathlib.Path(f"/proc/{cluster.processes('gateway')[0]['pid']}")
-    status, files = gateway / "status", gateway / "fd"
+    status = pathlib.Path(f"/proc/{cluster.processes('gateway')[0]['pid']}/status")
 
     def memory():
         return next(int(line.split()[1]) for line in status.read_text().splitlines() if line.startswith("VmRSS")) << 10
@@ -58,11 +57,7 @@ def test_ten_thousand_pollers_wait_on_one_gateway_and_wake_up_for_one_write(own_
     async def run():
         before, turn = memory(), asyncio.Semaphore(200)
         pollers = [asyncio.create_task(poll(turn)) for _ in range(POLLERS)]
-        while len(os.listdir(files)) < POLLERS:
-            await asyncio.sleep(0.1)
-        grown = -1
-        while grown != (grown := (memory() - before) >> 20):
-            await asyncio.sleep(1)
+        await asyncio.to_thread(wait_for, lambda: waiting_polls(cluster) == POLLERS, 120)
         assert not any(poller.done() for poller in pollers)
         assert (memory() - before) / POLLERS < BYTES_EACH
         # Others are served as always, and one more poller is refused.

@@ -263,6 +263,15 @@ fn what_is_too_large_together_is_refused_until_it_is_merged() {
     });
 }
 
+/// At all nodes that are up.
+fn watches(cluster: &TestCluster) -> usize {
+    cluster.up().map(|node| node.rows.plane().unwrap().commit.k2v().hub.size().1).sum()
+}
+
+async fn until_watched(cluster: &TestCluster) {
+    until("a read quorum of nodes watches for the poll", || watches(cluster) >= 2).await;
+}
+
 #[test]
 fn polls_of_an_item_are_woken_by_what_is_newer_and_time_out_without() {
     block_on(async {
@@ -271,8 +280,9 @@ fn polls_of_an_item_are_woken_by_what_is_newer_and_time_out_without() {
         let poll =
             |seen: Context, timeout| assert_send(k2v[0].poll_item(BUCKET, "p", "s", seen, timeout, false));
         assert!(poll(Context::new(), Duration::from_millis(50)).await.unwrap().is_none());
+        until("no watch is left behind", || watches(&cluster) == 0).await;
         let woken = async {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            until_watched(&cluster).await;
             k2v[1].insert(BUCKET, vec![fresh("p", "other", "x")]).await.unwrap();
             k2v[1].insert(BUCKET, vec![fresh("p", "s", "a")]).await.unwrap();
         };
@@ -283,9 +293,7 @@ fn polls_of_an_item_are_woken_by_what_is_newer_and_time_out_without() {
         k2v[2].insert(BUCKET, vec![fresh("p", "s", "b")]).await.unwrap();
         let item = poll(item.context(), LONG).await.unwrap().unwrap();
         assert_eq!(texts(&item), [text("a"), text("b")]);
-        let watches =
-            || cluster.up().map(|n| n.rows.plane().unwrap().commit.k2v().hub.size().1).sum::<usize>();
-        until("no watch is left behind", || watches() == 0).await;
+        until("no watch is left behind", || watches(&cluster) == 0).await;
         assert_eq!(k2v[0].polls(), 0);
         let few = K2v::new(cluster.client().clone(), 0);
         let refused = few.poll_item(BUCKET, "p", "s", Context::new(), LONG, false).await;
@@ -312,8 +320,9 @@ fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes() {
             })
         };
         assert!(poll(&k2v[0], &first.marker, Duration::from_millis(200)).await.is_none());
+        until("no watch is left behind", || watches(&cluster) == 0).await;
         let woken = async {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            until_watched(&cluster).await;
             k2v[2].insert(BUCKET, vec![fresh("p", "b2", "x")]).await.unwrap();
             k2v[2].insert(BUCKET, vec![fresh("p", "a2", "2")]).await.unwrap();
         };
@@ -363,9 +372,9 @@ fn a_poll_goes_on_when_nodes_it_watches_crash() {
             item
         };
         for i in [0, 1] {
-            tokio::time::sleep(Duration::from_millis(300)).await;
+            until_watched(&cluster).await;
             cluster.crash(i);
-            tokio::time::sleep(Duration::from_millis(300)).await;
+            until_watched(&cluster).await;
             cluster.run(i).await;
             cluster.until_connected().await;
         }

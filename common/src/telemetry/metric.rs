@@ -474,6 +474,11 @@ pub fn certificate_end(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge("hayloft_certificate_end_seconds", "When the certificate of the ports for clients ends")
 }
 
+/// `hayloft_k2v_waiting_polls`: beyond `max_polls` a gateway refuses more.
+pub fn waiting_polls(m: &Metrics) -> Result<IntGauge, MetricError> {
+    m.int_gauge("hayloft_k2v_waiting_polls", "Polls of K2V that have found nothing new, and wait")
+}
+
 fn as_gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

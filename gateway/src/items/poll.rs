@@ -20,6 +20,11 @@ use hayloft_proto::k2v::{K2vError, RangeNews};
 use std::time::Duration;
 
 impl Items {
+    /// Polls that have looked, found nothing new, and wait.
+    pub fn waiting_polls(&self) -> usize {
+        self.polls.waiting()
+    }
+
     fn begin_poll(&self, bytes: usize) -> ItemResult<Claim> {
         Ok(self.polls.memory.try_claim(bytes).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })?)
     }
@@ -45,6 +50,7 @@ impl Items {
             Ok(Some(item)) => Some(item),
             // Nodes may be back in time; then it looks for itself.
             Err(K2vError::Unavailable(_)) => {
+                let _counted = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
             }
             Err(error) => return Err(error.into()),
@@ -56,6 +62,7 @@ impl Items {
                     seen: seen.to_token(),
                     monotonic,
                 };
+                let _counted = self.polls.count();
                 self.polls.items.wait(&watched, timeout, || self.item_wait(&watched, &seen)).await?
             }
         };
@@ -119,11 +126,15 @@ impl Items {
         // As for an item.
         match look(Some(marker.clone()), Duration::ZERO).await {
             Ok(Some(news)) => Ok(Some(news)),
-            Err(K2vError::Unavailable(_)) => Ok(look(Some(marker), timeout).await?),
+            Err(K2vError::Unavailable(_)) => {
+                let _counted = self.polls.count();
+                Ok(look(Some(marker), timeout).await?)
+            }
             Err(error) => Err(error.into()),
             Ok(None) => {
                 let watched = WatchedRange::new(id, &poll.partition_key, &range, text, monotonic);
                 let begin = || self.range_wait(&watched, &range, &marker);
+                let _counted = self.polls.count();
                 self.polls.ranges.wait(&watched, timeout, begin).await
             }
         }

@@ -15,6 +15,7 @@ use hayloft_common::map::HashMap;
 use hayloft_proto::k2v::RangeNews;
 use parking_lot::Mutex;
 use std::hash::Hash;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -72,12 +73,36 @@ pub(super) struct Polls {
     pub(super) memory: Budget,
     pub(super) items: ItemPolls,
     pub(super) ranges: RangePolls,
+    waiting: AtomicUsize,
 }
 
 impl Polls {
     pub(super) fn new(most: usize) -> Self {
         let memory = Budget::new(most * K2V_POLL_MEMORY, TOO_MANY_POLLS);
-        Self { memory, items: SharedPolls::default(), ranges: SharedPolls::default() }
+        Self {
+            memory,
+            items: SharedPolls::default(),
+            ranges: SharedPolls::default(),
+            waiting: AtomicUsize::new(0),
+        }
+    }
+
+    /// Counts a poll as waiting, together with others or by itself, until the result is dropped.
+    pub(super) fn count(&self) -> Counted<'_> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        Counted(&self.waiting)
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+}
+
+pub(super) struct Counted<'a>(&'a AtomicUsize);
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -159,7 +184,6 @@ mod tests {
     use crate::error::DomainError;
     use futures::future::join_all;
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering};
     use tokio::sync::watch;
 
     /// A wait for a number to be set, and how many were begun.

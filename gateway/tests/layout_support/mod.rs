@@ -1,5 +1,6 @@
 //! A cluster for tests of the layout: storage nodes that gossip and agree on layouts but hold no data, and gateways,
 //! over TLS on loopback.
+use crate::waiting::until;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -191,7 +192,7 @@ pub(crate) async fn gateway(nodes: &[Arc<Node>]) -> Core {
         domain: DomainConfig::default(),
         rpc: limits(),
     });
-    until(|| core.membership.peers().len() == nodes.len()).await;
+    until("the gateway knows all nodes", async || core.membership.peers().len() == nodes.len()).await;
     core
 }
 
@@ -260,16 +261,9 @@ pub(crate) async fn nodes(count: usize) -> Vec<Arc<Node>> {
         let peers = nodes.iter().map(|node| node.peer()).collect();
         nodes.push(Node::start(number, peers).await);
     }
-    until(|| nodes.iter().all(|node| node.membership.peers().len() == count)).await;
+    until("the nodes know each other", async || {
+        nodes.iter().all(|node| node.membership.peers().len() == count)
+    })
+    .await;
     nodes
-}
-
-/// Waits until `condition` holds.
-pub(crate) async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), wait).await.unwrap();
 }

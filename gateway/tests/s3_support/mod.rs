@@ -310,6 +310,17 @@ impl Client {
         raw(&self.addr, &wire, ask.method == "HEAD").await
     }
 
+    /// Sends the head of a request; returns when the gateway has begun with it and asks for the body.
+    pub(crate) async fn begin(&self, ask: Ask) -> TcpStream {
+        let mut stream = TcpStream::connect(&self.addr).await.unwrap();
+        let ask = ask.header("expect", "100-continue").payload("UNSIGNED-PAYLOAD");
+        stream.write_all(self.head(&ask).text.as_bytes()).await.unwrap();
+        let mut interim = [0; 25];
+        stream.read_exact(&mut interim).await.unwrap();
+        assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+        stream
+    }
+
     /// A presigned URL's target.
     pub(crate) fn presign(&self, method: &str, path: &str, query: &str, expires: u64, skew: i64) -> String {
         let date = amz_date(skew);

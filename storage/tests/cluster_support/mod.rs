@@ -161,6 +161,8 @@ impl TestCluster {
             sabotage: Sabotage::default(),
             env,
         };
+        // After a crash the task that listened ends only when the runtime comes to it.
+        until("the address is free", || std::net::TcpListener::bind(&machine.address).is_ok()).await;
         let running = daemon::start(parts).await.unwrap();
         running.rpc_addr().clone_into(&mut machine.address);
         machine.running = Some(running);

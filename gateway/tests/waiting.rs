@@ -1,0 +1,13 @@
+//! Waiting for what a test wants to see, however slow the machine is.
+
+use std::time::Duration;
+
+/// Waits until `is_so` says yes; fails the test after half a minute.
+pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !is_so().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    assert!(tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(), "in vain: {what}");
+}
