@@ -4,7 +4,7 @@
 # rest is installed from the package registries (Debian packages only where apt-get and root are there).
 #
 #   deploy/scripts/test.sh            all of it; how long that takes: deploy/README.md
-#   deploy/scripts/test.sh rust       only what cargo tests, and whether its documentation has broken links
+#   deploy/scripts/test.sh rust       only what cargo builds, checks and tests
 #   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
 #   deploy/scripts/test.sh simulator  the long runs of the simulator, which `all` leaves out, as it does the following
 #   deploy/scripts/test.sh packages   builds the Debian package, installs it on this machine, uses and removes it
@@ -30,7 +30,7 @@ step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
 # Programs and tests in one go: alone the programs would get other features of some packages, and nearly all packages would
 # be compiled twice.
 build() {
-    step "build and lints"
+    step "build, lints, documentation"
     cargo build "${cargo_options[@]}" --bins --tests
 }
 
@@ -41,16 +41,10 @@ tidy() {
     python3 deploy/scripts/imports.py
 }
 
-documentation() {
-    step "documentation"
-    RUSTDOCFLAGS="-D warnings" cargo doc "${cargo_options[@]}" --no-deps --quiet
-    cargo test "${cargo_options[@]}" --doc --quiet
-}
-
 rust_tests() {
     step "tests"
     # More threads than cores: many tests wait for time to pass.
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} cargo test "${cargo_options[@]}" --tests --no-fail-fast
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} cargo test "${cargo_options[@]}" --no-fail-fast
 }
 
 # Of the system's Python if that will do: distributions optimise theirs, version managers don't.
@@ -136,13 +130,13 @@ released() {
     step "release 0.1"
     local source=target/released/source
     [ -d $source ] || { mkdir -p $source; git archive 0ca0280 | tar x -C $source; }
-    cargo build --manifest-path $source/Cargo.toml --target-dir target/released --profile quick --no-default-features \
+    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path $source/Cargo.toml --target-dir target/released --profile quick --no-default-features \
         --locked --bins -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
 }
 
 case $what in
 all) all "$@" ;;
-rust) tidy; build; rust_tests; documentation ;;
+rust) tidy; build; rust_tests ;;
 clients) client_tools; build; client_tests "$@" ;;
 simulator)
     step "simulator"

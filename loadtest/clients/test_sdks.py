@@ -124,7 +124,7 @@ def test_java_sdk_2(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
 
 
 def test_javascript_sdk_3(endpoint: Endpoint) -> None:
-    folder = built("js", ["npm", "ci", "--no-audit", "--no-fund"], ["npx", "eslint", "."])
+    folder = built("js", ["npm", "install", "--no-audit", "--no-fund"], ["npx", "eslint", "."])
     assert run(["node", "session.js"], endpoint.env, cwd=folder, timeout=120) == "all is as it should be\n"
 
 

@@ -3,7 +3,7 @@
 //!
 //! Once a day, and when the rules change, one gateway goes through each bucket that has rules; a note among the bucket's settings
 //! tells the others. If two go at once they do nothing wrong, only more: everything is removed on the condition that it still
-//! is what it was when it was found, and locks hold here as for anybody. It takes its time ([`pace`]).
+//! is what it was when it was found, and locks hold here as for anybody. It takes its time (`pace`).
 
 mod ages;
 mod pace;

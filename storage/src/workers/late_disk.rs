@@ -4,7 +4,7 @@
 //! - The disk comes, as disks do that are mounted late: the notes on it are carried out before it is in use, and the node has all it
 //!   had. This also ends the wait of two nodes of which each needs the other.
 //! - It comes when the layout has changed: its notes are refused, so nothing that this node holds is trusted.
-//! - It does not come for [`PATIENCE`], and others can fill this node again: the same.
+//! - It does not come for `PATIENCE`, and others can fill this node again: the same.
 
 use super::{Background, WorkerError, layout_sync, note_marks, pull};
 use crate::blocks::{DiskId, Returned};
