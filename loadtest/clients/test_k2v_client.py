@@ -167,10 +167,9 @@ def session():
         pytest.skip("cargo is not installed: k2v-client can't be built")
     project = ROOT / "target" / "k2v-client"
     (project / "src").mkdir(parents=True, exist_ok=True)
-    (project / "Cargo.toml").write_text(MANIFEST)
-    main = project / "src" / "main.rs"
-    if not main.exists() or main.read_text() != SESSION:
-        main.write_text(SESSION)
+    for file, text in [(project / "Cargo.toml", MANIFEST), (project / "src" / "main.rs", SESSION)]:
+        if not file.exists() or file.read_text() != text:
+            file.write_text(text)
     lean = {"CARGO_INCREMENTAL": "0", "CARGO_PROFILE_DEV_DEBUG": "0"}
     env = {**os.environ, **lean, "CARGO_TARGET_DIR": str(project / "target")}
     fetched = subprocess.run(["cargo", "fetch"], cwd=project, env=env, capture_output=True, text=True, timeout=600)

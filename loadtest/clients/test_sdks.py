@@ -106,10 +106,13 @@ def endpoint(request: pytest.FixtureRequest, cluster: Cluster, bucket: str) -> E
 
 
 def test_java_sdk_2(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
+    # Each ends before the optimising compiler would pay; Maven has the same in `.mvn`.
+    brief = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+    javac = ["javac", *(f"-J{option}" for option in brief)]
     folder = built(
         "java",
         ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars", "-DincludeScope=runtime"],
-        ["javac", "-Xlint:all", "-Werror", "-cp", "jars/*", "-d", "classes", "Session.java"],
+        [*javac, "-Xlint:all", "-Werror", "-cp", "jars/*", "-d", "classes", "Session.java"],
     )
     trust = []
     if endpoint.certificate:
@@ -117,9 +120,7 @@ def test_java_sdk_2(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
         imported = ["-importcert", "-noprompt", "-file", endpoint.certificate, "-keystore", store, "-storepass", "secret"]
         run(["keytool", *imported], endpoint.env)
         trust = [f"-Djavax.net.ssl.trustStore={store}", "-Djavax.net.ssl.trustStorePassword=secret"]
-    # It ends before the optimising compiler would pay.
-    java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
-    shown = run([*java, *trust, "-cp", "classes:jars/*", "Session"], endpoint.env, cwd=folder, timeout=120)
+    shown = run(["java", *brief, *trust, "-cp", "classes:jars/*", "Session"], endpoint.env, cwd=folder, timeout=120)
     assert shown == "all is as it should be\n"
 
 
