@@ -8,6 +8,10 @@ case " $* " in
 *" --crate-name hayloft_"*" --test "*) set -- "$@" -Copt-level=0 ;;
 *" --crate-name hayloft_storage "* | *" --crate-name hayloft_proto "*) set -- "$@" -Copt-level=1 ;;
 esac
+# Only a library uses all that its manifest names.
+case " $* " in
+*" --crate-name hayloft_"*" --crate-type lib "*) set -- "$@" -Wunused-crate-dependencies ;;
+esac
 # The compiler's allocator takes huge pages: fewer addresses to look up, which is slow in a virtual machine.
 export MALLOC_CONF=thp:always,metadata_thp:always
 clippy-driver "$@" -Dwarnings

@@ -189,7 +189,8 @@ charts)
 dependencies)
     step "dependencies"
     cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny
-    cargo deny --config .deny.toml check "${@:-all}"
+    # It finds `.deny.toml` by itself; where `--config` must stand differs between its versions.
+    cargo deny check "${@:-all}"
     ;;
 *) echo "usage: $0 [all|rust|clients|simulator|packages|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
 esac
