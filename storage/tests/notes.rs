@@ -106,6 +106,11 @@ fn an_object_of_one_block_costs_one_sync() {
 /// What the notes are there for: without them, things are lost.
 #[test]
 fn the_engine_alone_would_lose_some() {
+    // What a node does by itself after its start syncs too, and may come behind the last put.
+    assert!((0..20).any(|_| loses_the_last_put_without_notes()));
+}
+
+fn loses_the_last_put_without_notes() -> bool {
     let disk = MemoryDisk::new("a");
     let mut machine = machine(std::slice::from_ref(&disk));
     machine.sabotage.forget_notes = true;
@@ -119,8 +124,8 @@ fn the_engine_alone_would_lose_some() {
     disk.crash(0);
     run(async {
         let running = machine.start().await;
-        assert!(stored(&running.node, 9).await.is_none());
-    });
+        stored(&running.node, 9).await.is_none()
+    })
 }
 
 #[test]
