@@ -130,8 +130,8 @@ released() {
     step "release 0.1"
     local source=target/released/source
     [ -d $source ] || { mkdir -p $source; git archive 0ca0280 | tar x -C $source; }
-    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path $source/Cargo.toml --target-dir target/released --profile quick --no-default-features \
-        --locked --bins -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
+    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path $source/Cargo.toml --target-dir target/released \
+        --profile quick --no-default-features --locked --bins -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
 }
 
 case $what in
