@@ -230,7 +230,7 @@ pub async fn run(
     let answered = Arc::new(move || traffic.requests.load(Ordering::Relaxed));
     env.spawn("lifecycle", lifecycle::watch(Arc::downgrade(&core.gateway), core.env.clone(), answered));
     core.gateway.objects.connect_origins(Arc::new(Elsewhere::new(core.env.clone())));
-    env.spawn("fill buckets", fill::watch(Arc::downgrade(&core.gateway), core.env.clone()));
+    env.spawn("fill buckets", fill::watch(Arc::downgrade(&core.gateway), core.env.clone(), place(config)));
     env.spawn("events", Gateway::keep_events(Arc::downgrade(&core.gateway)));
     operator_ports(config, &core, &ports, tls.clone(), setup, newest).await?;
     tokio::pin!(stop);
@@ -274,6 +274,12 @@ pub async fn run(
     ports.running.close();
     ports.running.wait().await;
     Ok(())
+}
+
+/// Tells this gateway from others, and stays when it is restarted.
+fn place(config: &GatewayConfig) -> String {
+    let machine = rustix::system::uname();
+    format!("{:?} {} {}", config.zone, machine.nodename().to_string_lossy(), config.s3_api.api_bind_addr)
 }
 
 /// Opens the admin port and the console's, if there are to be any. What may change of them follows `newest`.

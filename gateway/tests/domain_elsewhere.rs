@@ -1,16 +1,26 @@
-//! A bucket that is being filled from another store: whatever arrives in the middle of a request, it is found.
+//! A bucket that is being filled from another store: whatever arrives in the middle of a request, it is found; no gateway
+//! that dies holds it up for good.
 
+use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
+use crate::waiting::until;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::ObjectVersion;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning};
+use hayloft_gateway::domain::NewBucket;
 use hayloft_gateway::domain::{
     Arrival, Bucket, DomainError, Earlier, Gateway, Listed, ObjectEntry, ObjectHead, Origin, Origins,
 };
+use hayloft_gateway::origin::fill;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
@@ -24,16 +34,33 @@ impl Origins for Emptied {
     fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn Origin>, DomainError> {
         let gateway = self.gateway.upgrade().unwrap();
         block_in_place(|| Handle::current().block_on(put(&gateway, &self.bucket, &to.bucket, b"arrived")))?;
-        Ok(Arc::new(Nothing))
+        Ok(Arc::new(Hollow::default()))
     }
 }
 
-/// An empty store.
-struct Nothing;
+/// A store without objects. It may list some, as if they had just been deleted.
+#[derive(Clone, Default)]
+struct Hollow {
+    listed: Vec<String>,
+    asked: Arc<Mutex<BTreeSet<String>>>,
+    /// It never answers with its list.
+    hangs: bool,
+}
+
+impl Origins for Hollow {
+    fn connect(&self, _: &setting::Origin) -> Result<Arc<dyn Origin>, DomainError> {
+        Ok(Arc::new(self.clone()))
+    }
+}
+
+/// The bucket there is called `key`.
+const ORIGIN: &[u8] =
+    br#"{"Endpoint":"http://old","Region":"","Bucket":"key","AccessKeyId":"a","SecretAccessKey":"b"}"#;
 
 #[async_trait]
-impl Origin for Nothing {
-    async fn open(&self, _: &str, _: Option<Range<u64>>) -> Result<Option<Arrival>, DomainError> {
+impl Origin for Hollow {
+    async fn open(&self, key: &str, _: Option<Range<u64>>) -> Result<Option<Arrival>, DomainError> {
+        self.asked.lock().insert(key.to_owned());
         Ok(None)
     }
 
@@ -64,7 +91,19 @@ impl Origin for Nothing {
         _: &str,
         _: usize,
     ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
-        Ok((Vec::new(), false))
+        if self.hangs {
+            std::future::pending::<()>().await;
+        }
+        let version = ObjectVersion {
+            id: VersionId([1; 16]),
+            modified_ms: 0,
+            size: 0,
+            etag: "e".into(),
+            checksum: None,
+            detail: None,
+        };
+        let entry = |key: &String| Listed::Entry(ObjectEntry { key: key.clone(), version: version.clone() });
+        Ok((self.listed.iter().map(entry).collect(), false))
     }
 
     async fn put(
@@ -90,10 +129,9 @@ async fn what_arrives_while_it_is_looked_for_is_found() {
             let document = versioning.map(|text| text.as_bytes().to_vec());
             gateway.control.set_setting(bucket.id(), Versioning::NUMBER, document).await.unwrap();
             // The name there is the key that arrives.
-            let origin = br#"{"Endpoint":"http://old","Region":"","Bucket":"key","AccessKeyId":"a","SecretAccessKey":"b"}"#;
             gateway
                 .control
-                .set_setting(bucket.id(), setting::Origin::NUMBER, Some(origin.to_vec()))
+                .set_setting(bucket.id(), setting::Origin::NUMBER, Some(ORIGIN.to_vec()))
                 .await
                 .unwrap();
             let origins = Emptied { gateway: Arc::downgrade(&gateway), bucket: bucket.clone() };
@@ -110,4 +148,40 @@ async fn what_arrives_while_it_is_looked_for_is_found() {
             assert!(matches!(missing, Err(DomainError::NoSuchKey { .. })));
         }
     }
+}
+
+/// A gateway at the place "here" dies in its first round. Seconds until one at `place` has filled the bucket.
+async fn seconds_to_fill_from(place: &str) -> u64 {
+    let (store, env) = (Arc::new(Replicas::new(3, 1)), Watch::new().env());
+    let [first, next] = [(); 2].map(|()| Gateway::new(env.clone(), store.clone(), config()));
+    let old = Hollow { listed: (10..60).map(|n| n.to_string()).collect(), ..Hollow::default() };
+    first.objects.connect_origins(Arc::new(Hollow { hangs: true, ..old.clone() }));
+    next.objects.connect_origins(Arc::new(old.clone()));
+    let bucket = first.control.create_bucket(NewBucket::default()).await.unwrap().id;
+    first.control.set_setting(bucket, setting::Origin::NUMBER, Some(ORIGIN.to_vec())).await.unwrap();
+    let settings = async || {
+        let all = next.control.all_settings().await.unwrap();
+        all.into_iter().find(|settings| settings.bucket == bucket).unwrap()
+    };
+
+    let dying = env.spawn("fill", fill::watch(Arc::downgrade(&first), env.clone(), "here".into()));
+    until("the first is at it", async || !fill::notes(&settings().await).is_empty()).await;
+    dying.abort();
+    env.spawn("fill", fill::watch(Arc::downgrade(&next), env.clone(), place.into()));
+    for seconds in 0..120 {
+        let origin: setting::Origin =
+            serde_json::from_slice(settings().await.document(setting::Origin::NUMBER).unwrap()).unwrap();
+        if origin.is_filled {
+            assert!(old.asked.lock().iter().eq(&old.listed), "every key was in somebody's part");
+            return seconds;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    panic!("the bucket is never filled");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_gateway_goes_on_with_its_part_and_others_take_it_over_after_a_minute() {
+    assert!(seconds_to_fill_from("here").await < 30);
+    assert!((55..90).contains(&seconds_to_fill_from("there").await));
 }

@@ -133,7 +133,6 @@ class Life:
         self.written: dict[int, bytes | None] = {}
         self.failed: list[str] = []
         self.reads = 0
-        self.fetched, self.fetched_at, self.pause = -1, 0.0, 0.0
 
     def ask(self, call: str, key: int, **more: Any) -> Any:
         """By one gateway, or by the other if that is down."""
@@ -159,18 +158,9 @@ class Life:
         enough = self.reads + 100
         wait_for(lambda: self.reads >= enough or self.failed)
 
-    def is_filled(self, home: Cluster) -> bool:
-        """While nothing comes over, the applications slow down: a killed gateway's part may lie untouched for a minute."""
-        status = home.ctl("bucket", "origin", "status", self.bucket)
-        if status["objects"] != self.fetched:
-            self.fetched, self.fetched_at = status["objects"], time.monotonic()
-        # Gateways tell how far they are every ten seconds.
-        self.pause = 0.1 if time.monotonic() - self.fetched_at > 12 else 0.0
-        return bool(status["filled"])
-
     def live(self, part: int) -> None:
         dice = random.Random(part)
-        while not self.is_over.wait(self.pause):
+        while not self.is_over.is_set():
             key = dice.randrange(part, self.count, 4)
             was_cut, what = self.is_cut.is_set(), dice.random()
             try:
@@ -226,7 +216,7 @@ def test_a_store_moves_while_gateways_die_and_the_old_one_is_cut_off(
                 home.restart(victim)
                 time.sleep(2)  # No longer may reads fail once the old store is back.
                 life.is_cut.clear()
-                wait_for(lambda: life.is_filled(home), timeout=120 + count / 50)
+                wait_for(lambda: home.ctl("bucket", "origin", "status", "all")["filled"], timeout=120 + count / 50)
             finally:
                 os.kill(gateway, signal.SIGCONT)
                 life.is_over.set()

@@ -53,9 +53,12 @@ pub fn notes(settings: &SettingsRow) -> BTreeMap<u16, Note> {
     settings.documents.keys().filter(|number| NOTES.contains(number)).filter_map(read).collect()
 }
 
-/// Works for as long as the gateway is there.
-pub async fn watch(gateway: Weak<Gateway>, env: Env) {
-    let me = NOTES.start + (env.random_u64() % u64::from(NOTES.end - NOTES.start)) as u16;
+/// Works for as long as the gateway is there. `place` says where it runs, and is the same after a restart: so it goes on with its
+/// own part, which would else lie untouched until it is given up. Two that draw the same number both do that part.
+pub async fn watch(gateway: Weak<Gateway>, env: Env, place: String) {
+    let hash = Hash::of(place.as_bytes());
+    let me = NOTES.start
+        + u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]) % (NOTES.end - NOTES.start);
     let mut pause = INTERVAL;
     while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
         let began = env.now();
