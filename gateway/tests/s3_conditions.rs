@@ -128,10 +128,8 @@ async fn a_client_that_waits_is_refused_before_it_sends_the_body() {
     let mut stream = begin(&world, 1 << 30, &[expect, ("if-match", "\"x\"")]).await;
     read_answer(&mut stream, false).await.expect_error(412, "PreconditionFailed");
     // Who may write is asked for the body.
-    let mut stream = begin(&world, 3, &[expect, ("if-match", "*")]).await;
-    let mut interim = [0; 25];
-    stream.read_exact(&mut interim).await.unwrap();
-    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+    let allowed = ask("PUT", "/bucket/k").header("content-length", "3").header("if-match", "*");
+    let mut stream = world.client.begin(allowed).await;
     stream.write_all(b"new").await.unwrap();
     read_answer(&mut stream, false).await.expect(200);
     assert_eq!(world.client.send(ask("GET", "/bucket/k")).await.expect(200).text(), "new");

@@ -3,14 +3,11 @@
 import base64
 import http.client
 import json
-import re
 import urllib.parse
-import urllib.request
 
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from conftest import Cluster
 
 TOKEN = "x-garage-causality-token"
 
@@ -21,16 +18,6 @@ def quote(text):
 
 def b64(data):
     return base64.b64encode(data if isinstance(data, bytes) else data.encode()).decode()
-
-
-def waiting_polls(cluster: Cluster) -> int:
-    """At all gateways."""
-    total = 0
-    for gateway in cluster.processes("gateway"):
-        with urllib.request.urlopen(f"http://{gateway['admin_addr']}/metrics", timeout=60) as page:
-            (count,) = re.findall(r"^hayloft_k2v_waiting_polls (\d+)$", page.read().decode(), re.MULTILINE)
-        total += int(count)
-    return total
 
 
 class Answer:

@@ -13,23 +13,13 @@ from typing import Any
 import yaml
 from botocore.exceptions import ClientError
 from conftest import ROOT, Cluster, wait_for
+from metrics import scrape
 
 # Of errors, repairs and waits there are none while all is well. What is 0 by nature stands here too.
 MAY_REST = re.compile(
     r"error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|"
     r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_"
 )
-
-
-def scrape(url: str) -> dict[str, float]:
-    """Each family of metrics with the sum of its series."""
-    with urllib.request.urlopen(f"{url}/metrics", timeout=20) as page:
-        text = page.read().decode()
-    families = dict.fromkeys(re.findall(r"^# TYPE (\S+)", text, re.MULTILINE), 0.0)
-    for name, value in re.findall(r"^([a-zA-Z0-9_]+)(?:\{.*\})? (\S+)$", text, re.MULTILINE):
-        family = name if name in families else name.rpartition("_")[0]
-        families[family] += float(value)
-    return families
 
 
 def ports(cluster: Cluster) -> list[str]:

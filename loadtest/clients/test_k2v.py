@@ -10,7 +10,8 @@ import urllib.request
 
 import pytest
 from conftest import BIN, ROOT, wait_for
-from k2v_http import K2V, b64, waiting_polls
+from k2v_http import K2V, b64
+from metrics import waiting_polls
 
 JSON, RAW = "application/json", "application/octet-stream"
 BOTH = f"{JSON}, {RAW}"

@@ -9,7 +9,8 @@ import urllib.parse
 import pytest
 from botocore.awsrequest import AWSRequest
 from conftest import wait_for
-from k2v_http import K2V, K2VAuth, waiting_polls
+from k2v_http import K2V, K2VAuth
+from metrics import waiting_polls
 
 POLLERS = 10_000
 # Of the gateway, for each poller: mostly the connection's.
