@@ -9,16 +9,28 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone)]
 pub struct ForwardedHost(pub String);
 
+/// The peer of a request whose client address cannot be read. It is no address, so it matches no network in a policy.
+const UNKNOWN_PEER: &str = "unknown";
+
 /// Whether an address with its port is one of the proxies.
 pub(super) fn is_one(proxies: &[Network], peer: &str) -> bool {
     !proxies.is_empty()
         && peer.parse::<SocketAddr>().is_ok_and(|peer| proxies.iter().any(|proxy| proxy.has(peer.ip())))
 }
 
-/// All values of a header that is a list, in order.
-fn list<'a>(headers: &'a HeaderMap, name: &'static str) -> impl DoubleEndedIterator<Item = &'a str> {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).map(str::trim).collect::<Vec<_>>().into_iter()
+/// The entries of a header that is a list, last first; `None` for one that is not text.
+///
+/// It is split as bytes, so that what a client wrote on the left cannot hide what a proxy appended.
+fn from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = Option<&'a str>> {
+    let entries =
+        headers.get_all(name).iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
+    entries.map(|entry| std::str::from_utf8(entry).ok().filter(|text| text.is_ascii()).map(str::trim))
+}
+
+/// Parses an entry of `X-Forwarded-For`: `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]`, with or without a port.
+fn address(entry: &str) -> Option<IpAddr> {
+    let bare = entry.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(entry);
+    bare.parse().ok().or_else(|| entry.parse::<SocketAddr>().ok().map(|address| address.ip()))
 }
 
 /// Puts the client in the place of a trusted proxy.
@@ -28,22 +40,22 @@ pub(super) fn see_through(proxies: &[Network], parts: &mut Parts, peer: &mut Str
     }
     let headers = &parts.headers;
     // Each proxy adds whom it saw. Whoever stands before the last that is trusted may have written what he likes.
-    let is_trusted = |address: &IpAddr| proxies.iter().any(|proxy| proxy.has(*address));
-    let seen = list(headers, "x-forwarded-for").rev().map_while(|text| text.parse::<IpAddr>().ok());
-    let mut client = None;
-    for address in seen {
-        client = Some(address);
-        if !is_trusted(&address) {
+    for entry in from_right(headers, "x-forwarded-for") {
+        let Some(client) = entry.and_then(address) else {
+            // A proxy's own address would pass conditions that are meant for the internal network.
+            UNKNOWN_PEER.clone_into(peer);
+            break;
+        };
+        *peer = SocketAddr::new(client, 0).to_string();
+        if !proxies.iter().any(|proxy| proxy.has(client)) {
             break;
         }
     }
-    if let Some(client) = client {
-        *peer = SocketAddr::new(client, 0).to_string();
+    if let Some(scheme) = from_right(headers, "x-forwarded-proto").next() {
+        *tls = scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
     }
-    if let Some(scheme) = list(headers, "x-forwarded-proto").next_back() {
-        *tls = scheme.eq_ignore_ascii_case("https");
-    }
-    if let Some(host) = list(headers, "x-forwarded-host").next_back().map(str::to_owned) {
+    let host = from_right(headers, "x-forwarded-host").next().flatten().map(str::to_owned);
+    if let Some(host) = host {
         parts.extensions.insert(ForwardedHost(host));
     }
 }
@@ -56,7 +68,7 @@ mod tests {
         let proxies = ["10.0.0.0/8", "::1"].map(|text| Network::parse(text).unwrap());
         let mut request = http::Request::builder();
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            request = request.header(*name, value.as_bytes());
         }
         let mut parts = request.body(()).unwrap().into_parts().0;
         let (mut peer, mut tls) = (peer.to_owned(), false);
@@ -76,6 +88,21 @@ mod tests {
         let host = Some("s3.example.org".to_owned());
         assert_eq!(seen("10.1.1.1:5", &said), ("192.0.2.7:0".into(), true, host.clone()));
         assert_eq!(seen("[::1]:5", &said[2..]), ("[::1]:5".into(), true, host));
-        assert_eq!(seen("10.1.1.1:5", &[("x-forwarded-for", "unknown")]).0, "10.1.1.1:5");
+    }
+
+    #[test]
+    fn a_client_is_never_taken_for_the_proxy() {
+        for (list, client) in [
+            ("é, 192.0.2.7", "192.0.2.7:0"),
+            ("10.2.2.2, 192.0.2.7:50000", "192.0.2.7:0"),
+            ("[2001:db8::1]:443, 10.3.3.3:1", "[2001:db8::1]:0"),
+            ("[2001:db8::1]", "[2001:db8::1]:0"),
+            ("unknown", UNKNOWN_PEER),
+            ("192.0.2.7, é, 10.3.3.3", UNKNOWN_PEER),
+            ("", UNKNOWN_PEER),
+        ] {
+            assert_eq!(seen("10.1.1.1:5", &[("x-forwarded-for", list)]).0, client, "{list}");
+        }
+        assert!(seen("10.1.1.1:5", &[("x-forwarded-proto", "é, https")]).1);
     }
 }
