@@ -50,7 +50,7 @@ struct Visit<'a> {
 enum Detour {
     Redirect(Elsewhere),
     /// A `Location` as it is.
-    Location(String),
+    Location(StatusCode, String),
     Error(S3Error),
 }
 
@@ -91,7 +91,7 @@ impl Web {
         match visit.page(&key).await {
             Ok(response) => response,
             Err(Detour::Redirect(to)) => redirect(&visit, &to),
-            Err(Detour::Location(to)) => moved(StatusCode::MOVED_PERMANENTLY, &to),
+            Err(Detour::Location(status, to)) => moved(status, &to),
             Err(Detour::Error(error)) => visit.error_page(&key, error).await,
         }
     }
@@ -130,7 +130,7 @@ impl Visit<'_> {
             Ok(open) => {
                 let redirect = open.head.headers().iter().find(|(name, _)| name == REDIRECT);
                 if let Some((_, to)) = redirect {
-                    return Err(Detour::Location(to.clone()));
+                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.clone()));
                 }
                 Ok(answer_read(&self.parts.headers, &self.query, open)?)
             }
@@ -138,7 +138,7 @@ impl Visit<'_> {
                 // A folder is asked for without its last slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
-                    Ok(_) => Err(Detour::Location(format!("/{}", percent::encode(&folder, false)))),
+                    Ok(_) => Err(Detour::Location(StatusCode::FOUND, folder_location(&folder))),
                     Err(_) => Err(error.into()),
                 }
             }
@@ -198,7 +198,23 @@ fn redirect(visit: &Visit<'_>, to: &Elsewhere) -> Response<ResponseBody> {
     };
     let host = to.host.as_deref().unwrap_or(visit.host);
     let status = StatusCode::from_u16(to.code).unwrap_or(StatusCode::MOVED_PERMANENTLY);
-    moved(status, &format!("{protocol}://{host}/{}", percent::encode(&to.key, false)))
+    let (start, rest) = (url_text(&to.replacement), percent::encode(&to.key, false));
+    moved(status, &format!("{protocol}://{host}/{start}{rest}"))
+}
+
+/// A rule's text as it was written, with only the characters encoded that no URL can hold.
+fn url_text(text: &str) -> String {
+    let piece =
+        |c: char| if c.is_ascii_graphic() { c.to_string() } else { percent::encode(&c.to_string(), false) };
+    text.chars().map(piece).collect()
+}
+
+/// The path of a folder. Its own leading slash is encoded, because browsers read `//name` as a host.
+fn folder_location(folder: &str) -> String {
+    match folder.strip_prefix('/') {
+        Some(rest) => format!("/%2F{}", percent::encode(rest, false)),
+        None => format!("/{}", percent::encode(folder, false)),
+    }
 }
 
 fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {

@@ -46,13 +46,15 @@ def test_a_website(home: Cluster) -> None:
         "Condition": {"KeyPrefixEquals": "old/"},
         "Redirect": {"ReplaceKeyPrefixWith": "new/", "HttpRedirectCode": "302"},
     }
+    application = {"Condition": {"KeyPrefixEquals": "app/"}, "Redirect": {"ReplaceKeyPrefixWith": "#!/ä"}}
+    search = {"Condition": {"KeyPrefixEquals": "find"}, "Redirect": {"ReplaceKeyWith": "?q=a%20b"}}
     site = {
         "IndexDocument": {"Suffix": "index.html"},
         "ErrorDocument": {"Key": "404.html"},
-        "RoutingRules": [rule],
+        "RoutingRules": [rule, application, search],
     }
     s3.put_bucket_website(Bucket="pages", WebsiteConfiguration=site)
-    assert s3.get_bucket_website(Bucket="pages")["RoutingRules"] == [rule]
+    assert s3.get_bucket_website(Bucket="pages")["RoutingRules"] == site["RoutingRules"]
     assert visit(home, "pages.web.test", "/")[0] == 403, "a website opens nothing by itself"
     policy = (
         '{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject",'
@@ -63,8 +65,10 @@ def test_a_website(home: Cluster) -> None:
     assert (status, headers["content-type"], body) == (200, "text/html", b"home")
     assert visit(home, "pages", "/docs/")[2] == b"docs", "a host may be the bucket's name itself"
     for path, code, location in [
-        ("/docs", 301, "/docs/"),
+        ("/docs", 302, "/docs/"),
         ("/moved", 301, "/docs/"),
+        ("/app/a%3Fb", 301, "http://pages/#!/%C3%A4a%3Fb"),
+        ("/find", 301, "http://pages/?q=a%20b"),
         ("/old/a%20b", 302, "http://pages/new/a%20b"),
     ]:
         status, headers, _ = visit(home, "pages", path)

@@ -91,7 +91,9 @@ pub struct Elsewhere {
     /// None: as he came.
     pub protocol: Option<Protocol>,
     pub host: Option<String>,
-    /// The key there, not encoded.
+    /// The rule's replacement text, which starts the path. It is URL text, not a key: `#!/` starts a fragment.
+    pub replacement: String,
+    /// The part of the requested key that follows the replacement, not encoded.
     pub key: String,
 }
 
@@ -177,13 +179,13 @@ impl RoutingRule {
             &self.redirect;
         let prefix = self.condition.as_ref().and_then(|c| c.key_prefix_equals.as_deref()).unwrap_or_default();
         let rest = key.strip_prefix(prefix).unwrap_or(key);
-        let key = match (replace_key_with, replace_key_prefix_with) {
-            (Some(whole), _) => whole.clone(),
-            (None, Some(start)) => format!("{start}{rest}"),
-            (None, None) => key.to_owned(),
+        let (replacement, key) = match (replace_key_with, replace_key_prefix_with) {
+            (Some(whole), _) => (whole.clone(), ""),
+            (None, Some(start)) => (start.clone(), rest),
+            (None, None) => (String::new(), key),
         };
         let code = http_redirect_code.as_ref().and_then(|code| code.parse().ok()).unwrap_or(301);
-        Elsewhere { code, protocol: *protocol, host: host_name.clone(), key }
+        Elsewhere { code, protocol: *protocol, host: host_name.clone(), replacement, key: key.to_owned() }
     }
 }
 
@@ -202,7 +204,7 @@ impl Website {
     pub fn redirect(&self, key: &str, error: Option<u16>) -> Option<Elsewhere> {
         if let Some(Host { host_name, protocol }) = &self.redirect_all_requests_to {
             let (host, key) = (Some(host_name.clone()), key.to_owned());
-            return Some(Elsewhere { code: 301, protocol: *protocol, host, key });
+            return Some(Elsewhere { code: 301, protocol: *protocol, host, replacement: String::new(), key });
         }
         self.rules().iter().find(|rule| rule.applies(key, error)).map(|rule| rule.lead(key))
     }
@@ -233,20 +235,26 @@ mod tests {
             ["", "a/", "a", "a/b.png"].map(|path| site.key_of(path)),
             ["index.html", "a/index.html", "a", "a/b.png"]
         );
-        let to = |code, protocol, host: Option<&str>, key: &str| {
-            Some(Elsewhere { code, protocol, host: host.map(str::to_owned), key: key.to_owned() })
+        let to = |code, protocol, host: Option<&str>, replacement: &str, key: &str| {
+            Some(Elsewhere {
+                code,
+                protocol,
+                host: host.map(str::to_owned),
+                replacement: replacement.to_owned(),
+                key: key.to_owned(),
+            })
         };
-        assert_eq!(site.redirect("docs/a", None), to(301, None, None, "documents/a"));
+        assert_eq!(site.redirect("docs/a", None), to(301, None, None, "documents/", "a"));
         assert_eq!(site.redirect("old/a", None), None);
         assert_eq!(
             site.redirect("old/a", Some(404)),
-            to(302, Some(Protocol::Https), Some("old.example.org"), "old/a")
+            to(302, Some(Protocol::Https), Some("old.example.org"), "", "old/a")
         );
         assert_eq!(site.redirect("old/a", Some(403)), None);
-        assert_eq!(site.redirect("abc", None), to(301, None, None, "b"));
+        assert_eq!(site.redirect("abc", None), to(301, None, None, "b", ""));
         assert_eq!(site.redirect("index.html", None), None);
         let moved = website(r#"{"RedirectAllRequestsTo": {"HostName": "new.example.org"}}"#);
-        assert_eq!(moved.redirect("a/b", None), to(301, None, Some("new.example.org"), "a/b"));
+        assert_eq!(moved.redirect("a/b", None), to(301, None, Some("new.example.org"), "", "a/b"));
     }
 
     #[test]
