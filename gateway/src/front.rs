@@ -146,11 +146,13 @@ impl<A: Api> Front<A> {
         }
         let known = parts.extensions.get::<Known>().cloned();
         let mut query = signed_query.clone();
-        let is_presigned = presigned::is_presigned(&query);
-        let hoisted = if is_presigned { presigned::hoisted(&mut query) } else { Vec::new() };
-        if self.auth.version_2 && presigned::is_version_2(&query) {
-            query.take(|name| sigv2::PARAMETERS.contains(&name));
-        }
+        let hoisted = if presigned::is_presigned(&query) {
+            presigned::hoisted(&mut query)
+        } else if presigned::is_version_2(&query) {
+            sigv2::hoisted(&mut query, &parts.headers)
+        } else {
+            Vec::new()
+        };
         let path = parts.uri.path().to_owned();
         let head = Head { method: parts.method, host, path, query, hoisted, headers: parts.headers };
         let operation = self.api.find(&head)?;

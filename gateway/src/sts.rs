@@ -4,7 +4,7 @@
 //! ([`crate::auth::session`]).
 
 use crate::auth::session::{Credentials, Session};
-use crate::auth::{self, AuthConfig, Caller, RequestHead};
+use crate::auth::{self, ACCOUNT, AuthConfig, Caller, Proof, RequestHead};
 use crate::domain::Gateway;
 use crate::front::{FrontError, host_of};
 use crate::http::body::{RequestBody, ResponseBody};
@@ -29,7 +29,6 @@ use std::sync::Arc;
 const MAX_BODY: usize = 64 << 10;
 /// Longest policy, in bytes, as in AWS: it travels with every request.
 const MAX_POLICY: usize = 2048;
-const ACCOUNT: &str = "000000000000";
 /// Seconds that credentials may last, and do if nobody says.
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
@@ -45,7 +44,8 @@ pub struct WithSts {
 impl WithSts {
     /// `auth`: S3's.
     pub fn new(s3: S3Api, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
-        Self { s3, gateway, env, auth: AuthConfig { service: "sts", ..auth.clone() } }
+        // The action and its policy are in the body, which version 2 does not sign.
+        Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
     }
 
     async fn answer(
@@ -80,11 +80,26 @@ impl WithSts {
         };
         let now_secs = self.env.wall_millis() / 1000;
         let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
-        let Caller { key, session, .. } = caller.map_err(FrontError::from)?;
+        let Caller { key, session, proof, .. } = caller.map_err(FrontError::from)?;
         let key = key.ok_or_else(|| S3Error::from(FrontError::Auth(auth::AuthError::Anonymous)))?;
 
-        let form = String::from_utf8(text).ok().and_then(|text| Query::parse(&text).ok());
+        if proof != Proof::Header {
+            let text = "A presigned URL does not sign the request's body. Use the Authorization header.";
+            return Err(S3Error::new(Code::AccessDenied, text));
+        }
+
+        // Parameters may be in the URL too. Ignoring one, such as a policy, would hand out more than was asked for.
+        let in_url = parts.uri.query().unwrap_or_default();
+        let form =
+            String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
         let form = form.ok_or_else(|| S3Error::new(Code::InvalidRequest, "The body is no form."))?;
+        if let Some(name) = form.duplicate() {
+            return Err(S3Error::argument(
+                name,
+                "",
+                format!("The parameter `{name}` is given more than once."),
+            ));
+        }
         let ask = Ask { form, key: &key, now_secs, id: &info.id };
         let only_keys = || match session {
             Some(_) => Err(S3Error::new(Code::AccessDenied, "Temporary credentials can't hand out others.")),
@@ -103,8 +118,7 @@ impl WithSts {
             "GetSessionToken" => {
                 *action = "GetSessionToken";
                 only_keys()?;
-                let (made, until_secs) = ask.credentials(&TOKEN, String::new())?;
-                Ok(ask.document("GetSessionToken", |xml| write(xml, &made, until_secs)))
+                ask.session_token()
             }
             other => Err(S3Error::not_implemented(format_args!("the action `{other}`"))),
         }
@@ -139,6 +153,16 @@ impl Ask<'_> {
                 .text("UserId", &self.key.id.0)
                 .text("Account", ACCOUNT);
         })
+    }
+
+    fn session_token(&self) -> S3Result<XmlWriter> {
+        if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("Policy")) {
+            let text =
+                format!("GetSessionToken does not accept `{name}`. Use AssumeRole to restrict credentials.");
+            return Err(S3Error::new(Code::InvalidArgument, text));
+        }
+        let (made, until_secs) = self.credentials(&TOKEN, String::new())?;
+        Ok(self.document("GetSessionToken", |xml| write(xml, &made, until_secs)))
     }
 
     fn assume_role(&self) -> S3Result<XmlWriter> {

@@ -125,7 +125,7 @@ pub struct S3ApiConfig {
     /// What clients call this port by, if a proxy in front changes that: `https://example.org/s3`. Signatures of such requests
     /// hold, and links name it.
     pub public_url: Option<String>,
-    /// Take signatures of version 2 as well, for devices that know no other.
+    /// Accept signature version 2 in presigned URLs and headers. On by default, because boto3 presigns with it for `us-east-1`.
     pub signature_version_2: bool,
     /// All disks of all storage nodes are encrypted: requests for encryption by the server (`AES256`) are taken.
     pub disks_are_encrypted: bool,
@@ -153,7 +153,7 @@ impl Default for S3ApiConfig {
             tls_cert: None,
             tls_key: None,
             public_url: None,
-            signature_version_2: false,
+            signature_version_2: true,
             disks_are_encrypted: false,
             unknown: UnknownNames::default(),
         }

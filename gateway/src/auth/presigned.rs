@@ -29,7 +29,7 @@ pub struct Presigned {
     pub credential: Credential,
     /// When it was signed, in seconds since the epoch.
     pub date_secs: u64,
-    /// Its validity in seconds: 1 to [`MAX_EXPIRES`].
+    /// Its validity in seconds, at most [`MAX_EXPIRES`]. With 0 it is never valid.
     pub expires: u64,
     pub signed_headers: Vec<String>,
     pub signature: String,
@@ -54,10 +54,8 @@ impl Presigned {
             .ok_or_else(|| bad("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\""))?;
         let expires: i64 =
             get("X-Amz-Expires")?.parse().map_err(|_| bad("X-Amz-Expires should be a number"))?;
-        let expires = u64::try_from(expires).map_err(|_| bad("X-Amz-Expires must be non-negative"))?;
-        if expires == 0 {
-            return Err(bad("X-Amz-Expires must be positive"));
-        }
+        // Signers that are given a deadline in the past write a negative number: such a URL has expired.
+        let expires = u64::try_from(expires).unwrap_or(0);
         if expires > MAX_EXPIRES {
             return Err(bad("X-Amz-Expires must be less than a week (in seconds) that is 604800"));
         }
@@ -74,7 +72,7 @@ impl Presigned {
             return Err(AuthError::NotYetValid { starts_secs: self.date_secs, server_secs: now });
         }
         let expires_secs = self.date_secs + self.expires;
-        if now > expires_secs {
+        if now > expires_secs || self.expires == 0 {
             return Err(AuthError::Expired { expires_secs, server_secs: now });
         }
         Ok(())
@@ -139,7 +137,7 @@ pub fn is_presigned(query: &Query) -> bool {
     query.has("X-Amz-Signature") || query.has("X-Amz-Algorithm") || query.has("X-Amz-Credential")
 }
 
-/// Whether a query is a presigned URL of version 2, which is not supported.
+/// Whether a query is a presigned URL of version 2.
 pub fn is_version_2(query: &Query) -> bool {
     query.has("Signature") && query.has("AWSAccessKeyId")
 }
@@ -172,8 +170,6 @@ mod tests {
             ("AWS4-HMAC-SHA256", "AWS4-ECDSA-P256-SHA256"),
             ("X-Amz-Credential=", "x="),
             ("20130524T000000Z", "2013"),
-            ("Expires=86400", "Expires=0"),
-            ("Expires=86400", "Expires=-1"),
             ("Expires=86400", "Expires=604801"),
             ("Expires=86400", "Expires=soon"),
             ("SignedHeaders=host", "SignedHeaders=range"),
@@ -194,6 +190,18 @@ mod tests {
         assert!(matches!(url.check_time(start - 901, 900), Err(AuthError::NotYetValid { .. })));
         assert!(url.check_time(start + 86400, 900).is_ok());
         assert!(matches!(url.check_time(start + 86401, 900), Err(AuthError::Expired { .. })));
+    }
+
+    #[test]
+    fn a_url_without_a_positive_validity_has_expired() {
+        for expires in ["Expires=0", "Expires=-7"] {
+            let url =
+                Presigned::parse(&Query::parse(&QUERY.replace("Expires=86400", expires)).unwrap()).unwrap();
+            assert!(
+                matches!(url.check_time(url.date_secs, 900), Err(AuthError::Expired { .. })),
+                "{expires}"
+            );
+        }
     }
 
     #[test]

@@ -1,29 +1,34 @@
-//! Signature version 2, for devices that know no other: in a header, a URL or a form. Pure.
+//! Signature version 2, in a header, a presigned URL or a form. Pure.
 //!
-//! It covers neither the body nor most headers, so requests signed so are taken only where an operator says so. (A form's policy
-//! covers all its fields; there it is as good as the newer one.)
+//! It covers the method, the path, the sub-resources, `Content-Type`, `Content-MD5` and every `x-amz-*` header, but not the body.
+//! A presigned URL may carry those headers as query parameters: see [`headers_of_url`].
 
 use super::AuthError;
 use super::canonical::Signable;
+use crate::http::date;
 use crate::http::query::Query;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use http::HeaderMap;
+use http::header::DATE;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use sha1::Sha1;
 use std::fmt::Write as _;
 
-/// Parameters that are signed, with `response-…`.
-const SIGNED: [&str; 26] = [
+/// Sub-resources that every signer covers, besides `response-*`.
+const SIGNED: [&str; 29] = [
     "accelerate",
     "acl",
+    "analytics",
     "cors",
     "delete",
     "encryption",
+    "inventory",
     "legal-hold",
     "lifecycle",
     "location",
     "logging",
+    "metrics",
     "notification",
     "object-lock",
     "partNumber",
@@ -42,6 +47,9 @@ const SIGNED: [&str; 26] = [
     "versions",
     "website",
 ];
+/// Sub-resources that are newer than version 2, so that many signers leave them out. A presigned URL must cover them all the same:
+/// its holder could otherwise turn it into another operation.
+const NEWER: [&str; 4] = ["attributes", "ownershipControls", "policyStatus", "publicAccessBlock"];
 /// The parameters of a signed URL.
 pub const PARAMETERS: [&str; 3] = ["AWSAccessKeyId", "Expires", "Signature"];
 
@@ -77,8 +85,79 @@ impl Claim {
 
     /// Whether it was made with this secret. `bucket`: the one that the host names.
     pub fn is_by(&self, secret: &str, request: Signable<'_>, bucket: Option<&str>) -> bool {
-        super::sigv4::equal(&sign(secret, &string_to_sign(request, self.expires, bucket)), &self.signature)
+        let holds = |request, is_signed| {
+            let text = string_to_sign(request, self.expires, bucket, is_signed);
+            super::sigv4::equal(&sign(secret, &text), &self.signature)
+        };
+        let holds_for = |request| {
+            holds(request, is_sub_resource) || (self.expires.is_none() && holds(request, is_always_signed))
+        };
+        // botocore sends `/bucket` and signs `/bucket/`; both name the bucket.
+        let name = request.raw_path.strip_prefix('/').filter(|name| !name.is_empty() && !name.contains('/'));
+        let with_slash = name.filter(|_| bucket.is_none()).map(|name| format!("/{name}/"));
+        holds_for(request)
+            || with_slash.as_deref().is_some_and(|raw_path| holds_for(Signable { raw_path, ..request }))
     }
+}
+
+fn is_always_signed(parameter: &str) -> bool {
+    SIGNED.contains(&parameter) || parameter.starts_with("response-")
+}
+
+/// Whether a query parameter selects or changes the operation, so that a presigned URL must cover it.
+pub fn is_sub_resource(parameter: &str) -> bool {
+    is_always_signed(parameter) || NEWER.contains(&parameter)
+}
+
+/// Whether a query parameter of a presigned URL stands for a header.
+fn is_header(parameter: &str) -> bool {
+    parameter.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"))
+        || ["content-type", "content-md5"].iter().any(|name| parameter.eq_ignore_ascii_case(name))
+}
+
+/// Takes the signature and the parameters that stand for headers out of a presigned URL's query. Returns those that the request
+/// does not also send as headers, names in lower case: exactly the ones that [`headers_of_url`] adds to the signed headers.
+pub fn hoisted(query: &mut Query, headers: &HeaderMap) -> Vec<(String, String)> {
+    query.take(|name| PARAMETERS.contains(&name));
+    let parameters =
+        query.take(is_header).into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value));
+    parameters.filter(|(name, _)| !headers.contains_key(name)).collect()
+}
+
+/// The headers that a presigned URL's signature must cover: those sent, and those that its query stands for.
+///
+/// The string to sign has no escaping, so a value that could be read as two signed items is refused: the URL's holder could
+/// otherwise drop one item by folding it into the other.
+pub fn headers_of_url(query: &Query, sent: &HeaderMap) -> Result<HeaderMap, AuthError> {
+    let invalid = |name: &str| {
+        AuthError::MalformedQuery(format!("The query parameter `{name}` has an invalid name or value."))
+    };
+    let hides_another = |value: &str| {
+        let mut pieces = value.split('&').skip(1);
+        pieces.any(|piece| is_sub_resource(piece.split_once('=').map_or(piece, |(name, _)| name)))
+    };
+    let is_ambiguous =
+        |name: &str, value| is_sub_resource(name) && (name.contains(['&', '=']) || hides_another(value));
+    if let Some((name, _)) = query.iter().find(|(name, value)| is_ambiguous(name, value)) {
+        return Err(invalid(name));
+    }
+    let mut headers = sent.clone();
+    for (name, value) in hoisted(&mut query.clone(), sent) {
+        let header = HeaderName::try_from(&name).map_err(|_| invalid(&name))?;
+        let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid(&name))?;
+        if !matches!(headers.try_insert(header, value), Ok(None)) {
+            return Err(invalid(&name));
+        }
+    }
+    Ok(headers)
+}
+
+/// When a request with the signature in its header was signed, in seconds since the epoch.
+pub fn request_date(headers: &HeaderMap) -> Option<u64> {
+    let text = headers.get("x-amz-date").or_else(|| headers.get(DATE))?.to_str().ok()?.trim();
+    // S3 does not compare the day of the week with the date.
+    let without_weekday = || date::parse_http(text.split_once(", ")?.1);
+    date::parse_amz(text).or_else(|| date::parse_http(text)).or_else(without_weekday)
 }
 
 /// The signature of a text, in base64.
@@ -95,7 +174,12 @@ fn value(headers: &HeaderMap, name: &str) -> String {
     values.collect::<Vec<_>>().join(",")
 }
 
-fn string_to_sign(request: Signable<'_>, expires: Option<u64>, bucket: Option<&str>) -> String {
+fn string_to_sign(
+    request: Signable<'_>,
+    expires: Option<u64>,
+    bucket: Option<&str>,
+    is_signed: fn(&str) -> bool,
+) -> String {
     let headers = request.headers;
     let date = match expires {
         Some(at) => at.to_string(),
@@ -105,7 +189,7 @@ fn string_to_sign(request: Signable<'_>, expires: Option<u64>, bucket: Option<&s
     let (md5, kind) = (value(headers, "content-md5"), value(headers, "content-type"));
     let mut text = format!("{}\n{md5}\n{kind}\n{date}\n", request.method);
     let mut names: Vec<&str> =
-        headers.keys().map(http::HeaderName::as_str).filter(|n| n.starts_with("x-amz-")).collect();
+        headers.keys().map(HeaderName::as_str).filter(|n| n.starts_with("x-amz-")).collect();
     names.sort_unstable();
     for name in names {
         // Writing to a String cannot fail.
@@ -116,7 +200,6 @@ fn string_to_sign(request: Signable<'_>, expires: Option<u64>, bucket: Option<&s
         text.push_str(bucket);
     }
     text.push_str(request.raw_path);
-    let is_signed = |name: &str| SIGNED.contains(&name) || name.starts_with("response-");
     let mut parameters: Vec<(&str, &str)> =
         request.query.iter().filter(|(name, _)| is_signed(name)).collect();
     parameters.sort_unstable();
@@ -134,7 +217,6 @@ fn string_to_sign(request: Signable<'_>, expires: Option<u64>, bucket: Option<&s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::{HeaderName, HeaderValue};
 
     const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 
@@ -185,7 +267,7 @@ mod tests {
             headers: &headers,
             host: "",
         };
-        let text = string_to_sign(request, Some(9), None);
+        let text = string_to_sign(request, Some(9), None, is_sub_resource);
         assert_eq!(text, "GET\n\n\n9\n/b/k?acl&response-expires=0&uploadId=a/b");
     }
 }

@@ -24,7 +24,7 @@ pub struct Credential {
 }
 
 impl Credential {
-    /// Parses a credential; the access key itself may hold slashes.
+    /// Parses a credential. The access key may hold slashes, and the region may be empty, as MinIO's SDKs leave it for STS.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.rsplitn(5, '/');
         let (end, service, region, date, access_key) =
@@ -32,8 +32,7 @@ impl Credential {
         let well_formed = end == "aws4_request"
             && date.len() == 8
             && date.bytes().all(|b| b.is_ascii_digit())
-            && !access_key.is_empty()
-            && !region.is_empty();
+            && !access_key.is_empty();
         well_formed.then(|| Self {
             access_key: access_key.into(),
             date: date.into(),

@@ -23,6 +23,9 @@ use std::sync::Arc;
 /// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
 
+/// The one account that all access keys and buckets belong to.
+pub const ACCOUNT: &str = "000000000000";
+
 /// What signatures are checked against.
 #[derive(Debug, Clone)]
 pub struct AuthConfig {
@@ -90,12 +93,31 @@ pub struct Caller {
     pub session: Option<Arc<Narrowed>>,
     pub payload: Payload,
     pub proof: Proof,
+    /// `None`: the request has no signature.
+    pub signature: Option<SignatureVersion>,
+}
+
+/// The algorithm that a request was signed with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SignatureVersion {
+    V2,
+    V4,
+}
+
+impl SignatureVersion {
+    /// The value of the condition key `s3:signatureversion`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V2 => "AWS",
+            Self::V4 => sigv4::ALGORITHM,
+        }
+    }
 }
 
 impl Caller {
     /// Nobody in particular.
     pub fn stranger() -> Self {
-        Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None }
+        Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
     }
 }
 
@@ -105,6 +127,7 @@ pub enum Proof {
     None,
     Header,
     Query {
+        /// 0 for version 2, which does not say when it was signed: a policy that limits the age must refuse it.
         signed_secs: u64,
     },
     /// In an HTML form.
@@ -133,6 +156,10 @@ pub async fn authenticate(
 ) -> Result<Caller, AuthError> {
     let in_header = request.headers.contains_key(AUTHORIZATION);
     let in_query = presigned::is_presigned(request.query);
+    if config.version_2 && presigned::is_version_2(request.query) && (in_header || in_query) {
+        // Its parameters stand for headers, which the other signature may not cover.
+        return Err(AuthError::TwoMechanisms);
+    }
     if config.version_2
         && !in_query
         && let Some(claim) = version_2_claim(request)?
@@ -155,7 +182,7 @@ pub async fn authenticate(
     check_signature(config, request, &claim, &signing_key)?;
     let payload = payload.with_signer(&claim, signing_key);
     let proof = if claim.presigned { Proof::Query { signed_secs: claim.date_secs } } else { Proof::Header };
-    Ok(Caller { key: Some(key), session, payload, proof })
+    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
 }
 
 /// A key, what a session leaves of its rights, and that session's secret.
@@ -201,23 +228,38 @@ async fn by_version_2(
     claim: sigv2::Claim,
     keys: &dyn KeyLookup,
 ) -> Result<Caller, AuthError> {
-    match claim.expires {
+    let of_url;
+    let (request, proof) = match claim.expires {
         Some(expires_secs) if expires_secs < now_secs => {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
         }
-        Some(_) => {}
-        None => check_skew(config, now_secs, request_date(request.headers).ok_or(AuthError::MissingDate)?)?,
-    }
+        Some(_) => {
+            of_url = sigv2::headers_of_url(request.query, request.headers)?;
+            (Signable { headers: &of_url, ..request }, Proof::Query { signed_secs: 0 })
+        }
+        None => {
+            check_skew(
+                config,
+                now_secs,
+                sigv2::request_date(request.headers).ok_or(AuthError::MissingDate)?,
+            )?;
+            (request, Proof::Header)
+        }
+    };
+    let payload = plain_payload(request.headers)?.ok_or(AuthError::UnsupportedMechanism)?;
     let (key, session, secret) = credentials(now_secs, request, &claim.access_key, keys).await?;
-    let bucket = vhost::bucket_of_host(request.host, config.root_domain.as_deref());
-    if !claim.is_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref()) {
+    let is_by = |request: RequestHead<'_>| {
+        let bucket = vhost::bucket_of_host(request.host, config.root_domain.as_deref());
+        claim.is_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
+    };
+    // Clients sign the public path, including the prefix that a proxy strips.
+    let is_by_public_url = |PublicUrl { path, .. }: &PublicUrl| {
+        is_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
+    };
+    if !is_by(request) && !config.public.as_ref().is_some_and(is_by_public_url) {
         return Err(AuthError::BadSignature2 { access_key: claim.access_key });
     }
-    let proof = match claim.expires {
-        Some(_) => Proof::Query { signed_secs: now_secs },
-        None => Proof::Header,
-    };
-    Ok(Caller { key: Some(key), session, payload: Payload::Unsigned, proof })
+    Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })
 }
 
 fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Result<(), AuthError> {
@@ -230,16 +272,20 @@ fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Resul
 
 /// Nobody: what such a caller may do is for the bucket to say.
 fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
+    let payload = plain_payload(headers)?.ok_or(AuthError::Anonymous)?;
+    Ok(Caller { payload, ..Caller::stranger() })
+}
+
+/// How the body is verified without a version 4 signature. `None`: it has signed chunks, which need one.
+fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
     let name = "x-amz-content-sha256";
-    let payload = if headers.contains_key(name) {
-        match Kind::parse(unique(headers, name).ok_or(AuthError::InvalidContentSha256)?)? {
-            Kind::Plain(payload) => payload,
-            Kind::SignedChunks { .. } => return Err(AuthError::Anonymous),
-        }
-    } else {
-        Payload::Unsigned
-    };
-    Ok(Caller { key: None, session: None, payload, proof: Proof::None })
+    if !headers.contains_key(name) {
+        return Ok(Some(Payload::Unsigned));
+    }
+    Ok(match Kind::parse(unique(headers, name).ok_or(AuthError::InvalidContentSha256)?)? {
+        Kind::Plain(payload) => Some(payload),
+        Kind::SignedChunks { .. } => None,
+    })
 }
 
 fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {

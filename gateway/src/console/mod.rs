@@ -16,7 +16,7 @@ mod zip;
 
 use crate::admin::{Admin, Holder};
 use crate::auth::presigned::Link;
-use crate::auth::{Caller, Payload, Proof, PublicUrl};
+use crate::auth::{Caller, Payload, Proof, PublicUrl, SignatureVersion};
 use crate::domain::{DomainError, Gateway};
 use crate::front::{Known, host_of};
 use crate::http::body::RequestBody;
@@ -414,6 +414,7 @@ fn caller(user: &User) -> Result<Caller, Denied> {
             session: None,
             payload: Payload::Unsigned,
             proof: Proof::Header,
+            signature: Some(SignatureVersion::V4),
         }),
         User::Operator(holder) if holder.covers("*") => {
             Ok(Caller { proof: Proof::Operator, ..Caller::stranger() })

@@ -120,7 +120,8 @@ pub(crate) async fn authorize(
     right: Right,
 ) -> Result<Arc<Bucket>, DomainError> {
     let key = Some(gateway.control.key(key).await?);
-    let caller = Caller { key, session: None, payload: Payload::Unsigned, proof: Proof::Header };
+    let caller =
+        Caller { key, session: None, payload: Payload::Unsigned, proof: Proof::Header, signature: None };
     let (headers, query) = (http::HeaderMap::new(), Query::default());
     let facts = RequestFacts {
         caller: &caller,

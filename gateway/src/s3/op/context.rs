@@ -1,6 +1,6 @@
 //! What the functions of operations work on, and what they have in common.
 
-use crate::auth::AuthError;
+use crate::auth::{ACCOUNT, AuthError};
 use crate::domain::{Bucket, DomainError, Gateway, Keeps, ObjectHead, Room, Standing, VersionName};
 use crate::front::RequestFacts;
 use crate::http::body::ResponseBody;
@@ -175,7 +175,7 @@ pub(super) fn denied(request: &S3Request) -> S3Error {
 /// Refuses a request whose client takes the bucket for somebody else's.
 pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result<()> {
     match request.header(header)? {
-        Some(wanted) if wanted != owner(request).0 => Err(denied(request)),
+        Some(wanted) if wanted != ACCOUNT && wanted != owner(request).0 => Err(denied(request)),
         _ => Ok(()),
     }
 }
