@@ -60,13 +60,17 @@ pub(crate) async fn preflight(
 /// The page that a request comes from, if a browser says so.
 pub(crate) struct Page {
     origin: String,
-    method: Method,
+    method: String,
 }
 
 impl Page {
     pub(crate) fn of(request: &Parts) -> Option<Self> {
         let origin = request.headers.get(ORIGIN)?.to_str().ok()?.to_owned();
-        (request.method != Method::OPTIONS).then(|| Self { origin, method: request.method.clone() })
+        // S3 matches rules against this header on any request. Scripts in a browser cannot set it.
+        let named =
+            request.headers.get(ACCESS_CONTROL_REQUEST_METHOD).and_then(|method| method.to_str().ok());
+        let method = named.unwrap_or(request.method.as_str()).to_owned();
+        (request.method != Method::OPTIONS).then_some(Self { origin, method })
     }
 
     /// Lets the page see an answer, be it an error, if the bucket's rules do.
@@ -74,7 +78,7 @@ impl Page {
         // Without rules nothing is said, and the browser keeps the answer to itself.
         if let Ok(Some(cors)) = rules(gateway, bucket).await {
             out.insert(VARY, VARIES_BY);
-            if let Some(rule) = cors.rule_for(&self.origin, self.method.as_str(), &[]) {
+            if let Some(rule) = cors.rule_for(&self.origin, &self.method, &[]) {
                 admit(rule, &self.origin, out);
             }
         }

@@ -10,6 +10,7 @@
 
 pub use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
 pub use crate::control::Control;
+pub(crate) use crate::control::known::TRANSITION_MINIMUM;
 pub use crate::control::tokens::TokenChange;
 pub use crate::control::types::*;
 pub use crate::error::DomainError;

@@ -207,8 +207,8 @@ def test_acls_of_objects_and_buckets(cluster: Cluster, s3: Any, bucket: str) -> 
     assert other.get_object(Bucket=bucket, Key="keys")["Body"].read() == b"2"
     assert refusal(other.get_object, Bucket=bucket, Key="closed") == DENIED
     grants = s3.get_object_acl(Bucket=bucket, Key="open")["Grants"]
-    assert [grant["Permission"] for grant in grants] == ["FULL_CONTROL", "READ"]
-    assert grants[1]["Grantee"]["URI"].endswith("/AllUsers")
+    assert [grant["Permission"] for grant in grants] == ["READ", "FULL_CONTROL"]
+    assert grants[0]["Grantee"]["URI"].endswith("/AllUsers")
 
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/open")
     assert refusal(stranger.get_object, Bucket=bucket, Key="copy") == DENIED, "an ACL is not copied"
@@ -235,6 +235,7 @@ def test_acls_of_objects_and_buckets(cluster: Cluster, s3: Any, bucket: str) -> 
     assert refusal(stranger.list_objects_v2, Bucket=bucket) == DENIED
     assert refusal(s3.put_object, Bucket=bucket, Key="open", Body=b"", ACL="public-read") == DENIED
     s3.delete_public_access_block(Bucket=bucket)
+    s3.put_bucket_acl(Bucket=bucket, ACL="private")
     rule = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=rule)
     assert s3.get_bucket_ownership_controls(Bucket=bucket)["OwnershipControls"] == rule
@@ -316,6 +317,7 @@ def test_pages_of_other_origins(cluster: Cluster, s3: Any, bucket: str) -> None:
     status, headers = ask(cluster, "GET", path, Origin=origin)
     assert (status, headers["access-control-allow-origin"]) == (403, origin), "a page sees why it is refused"
     assert "access-control-allow-origin" not in ask(cluster, "GET", path, Origin="https://other.test")[1]
+    assert ask(cluster, "DELETE", path, **wants)[1]["access-control-allow-origin"] == origin, "the named method counts"
     s3.delete_bucket_cors(Bucket=bucket)
     assert "access-control-allow-origin" not in ask(cluster, "GET", path, Origin=origin)[1]
 

@@ -172,3 +172,12 @@ def test_the_aws_cli_reads_them(cluster: Cluster, bucket: str) -> None:
     tagged = aws("put-bucket-tagging", "--bucket", bucket, "--tagging", "TagSet=[{Key=team,Value=web}]")
     assert tagged.returncode == 0, tagged.stderr
     assert '"web"' in aws("get-bucket-tagging", "--bucket", bucket).stdout
+
+
+def test_lifecycle_rules_keep_their_minimum_size_for_transitions(s3: Any, bucket: str) -> None:
+    field, expiration = "TransitionDefaultMinimumObjectSize", {"Days": 1, "ExpiredObjectDeleteMarker": False}
+    rules = {"Rules": [{"ID": "a", "Status": "Enabled", "Filter": {}, "Expiration": expiration}]}
+    for sent in ({field: "varies_by_storage_class"}, {}):
+        put = s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **sent)
+        got = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+        assert put[field] == got[field] == sent.get(field, "all_storage_classes_128K")

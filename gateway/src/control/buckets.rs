@@ -260,6 +260,15 @@ impl Control {
         Ok(BucketInfo { row, keys, counters, items })
     }
 
+    /// The key that has had its owner right on a bucket for longest, if any has one. Reads all keys.
+    pub async fn first_owner(&self, bucket: BucketId) -> Result<Option<KeyRow>, DomainError> {
+        let since = |key: &KeyRow| {
+            key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
+        };
+        let owners = self.list_keys().await?.into_iter().filter_map(|key| Some((since(&key)?, key)));
+        Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
+    }
+
     /// A bucket's counters.
     pub async fn counters(&self, row: &BucketRow) -> Result<BucketCounters, DomainError> {
         count_objects(&*self.rows.store, row).await

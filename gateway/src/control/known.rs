@@ -10,6 +10,10 @@ use std::sync::{Arc, OnceLock};
 /// The number of a note among the settings: the [`Settings::versioning_period`] in which the bucket was found empty.
 pub(crate) const NO_NULL: u16 = 10_001;
 
+/// The number of a note among the settings: the `x-amz-transition-default-minimum-object-size` that came with the lifecycle rules,
+/// unless it is the default. It is not a field of theirs, because release 0.2 refuses rules with unknown fields.
+pub(crate) const TRANSITION_MINIMUM: u16 = 10_012;
+
 /// The row, and what was found in it.
 #[derive(Debug)]
 pub struct Settings {
@@ -75,6 +79,12 @@ impl Settings {
         let versioning = next.get::<Versioning>()?.map(|versioning| versioning.status);
         if versioning == Some(VersioningStatus::Enabled) {
             return Ok(());
+        }
+        if is_locked(self) {
+            // S3's exact words: Terraform's AWS provider looks for them when it destroys a bucket.
+            return refuse(
+                "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.",
+            );
         }
         if is_locked(next) {
             return refuse("A bucket with an object lock keeps versions: its versioning must be enabled.");

@@ -53,6 +53,7 @@ codes! {
     InternalError = 500,
     InvalidAccessKeyId = 403,
     InvalidArgument = 400,
+    InvalidBucketAclWithObjectOwnership = 400,
     InvalidBucketName = 400,
     InvalidBucketState = 409,
     InvalidDigest = 400,

@@ -94,7 +94,7 @@ pub fn xml_bodies(bytes: &[u8]) {
     if let Ok(delete) = xml::parse_delete(bytes) {
         assert!((1..=1000).contains(&delete.objects.len()));
     }
-    let _ = (xml::parse_complete(bytes), xml::check_create_bucket(bytes));
+    let _ = (xml::parse_complete(bytes), xml::parse_create_bucket(bytes));
 }
 
 /// Ranges, conditions, copy sources, hosts and escapes. The first byte is the object's size.

@@ -50,7 +50,6 @@ const OTHER_CONDITIONS: &[Lacking] = &[lacking("x-amz-if-match-*")];
 /// Nothing was ever archived, so nothing is being restored.
 const ATTRIBUTES: &[Lacking] = &[but("x-amz-optional-object-attributes", &["RestoreStatus"])];
 const NEW_BUCKET: &[Lacking] = &[
-    but("x-amz-object-ownership", &["BucketOwnerEnforced"]),
     but("x-amz-bucket-object-lock-enabled", &["false", "true"]),
     but("x-amz-bucket-namespace", &["global"]),
 ];

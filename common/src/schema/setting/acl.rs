@@ -49,6 +49,16 @@ pub enum Grantee {
     Keys,
     /// An access key, by its id.
     Key(String),
+    /// The bucket's owner. Such a grant is only reported: the owner's access comes from its rights on the bucket.
+    /// Release 0.2 reads it as a grant to a key that cannot exist.
+    BucketOwner,
+}
+
+impl Grantee {
+    /// Whether it is a group, which makes a grant public.
+    pub fn is_group(&self) -> bool {
+        matches!(self, Self::Everybody | Self::Keys)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +99,7 @@ impl Grant {
             Grantee::Everybody => true,
             Grantee::Keys => key.is_some(),
             Grantee::Key(id) => key == Some(id),
+            Grantee::BucketOwner => false,
         };
         is_meant && (self.gives == wanted || self.gives == Permission::FullControl)
     }
@@ -160,7 +171,7 @@ impl AccessList {
     pub fn is_public(&self) -> bool {
         match self {
             Self::Canned(acl) => *acl != CannedAcl::Private,
-            Self::Grants(grants) => grants.iter().any(|grant| !matches!(grant.to, Grantee::Key(_))),
+            Self::Grants(grants) => grants.iter().any(|grant| grant.to.is_group()),
         }
     }
 
@@ -170,7 +181,7 @@ impl AccessList {
         match self {
             Self::Canned(_) => Self::PRIVATE,
             Self::Grants(grants) => {
-                let single = grants.iter().filter(|grant| matches!(grant.to, Grantee::Key(_)));
+                let single = grants.iter().filter(|grant| !grant.to.is_group());
                 Self::Grants(single.cloned().collect())
             }
         }
@@ -193,6 +204,7 @@ impl fmt::Display for AccessList {
                     let to = match to {
                         Grantee::Everybody => "*",
                         Grantee::Keys => "*keys",
+                        Grantee::BucketOwner => "*owner",
                         Grantee::Key(id) => id,
                     };
                     write!(f, "{}{}={to}", if n == 0 { "" } else { "," }, gives.name())?;
@@ -217,6 +229,7 @@ impl FromStr for AccessList {
             let to = match to {
                 "*" => Grantee::Everybody,
                 "*keys" => Grantee::Keys,
+                "*owner" => Grantee::BucketOwner,
                 id => Grantee::Key(id.to_owned()),
             };
             Some(Grant { to, gives: Permission::named(gives)? })

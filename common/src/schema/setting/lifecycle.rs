@@ -48,6 +48,7 @@ pub struct LifecycleRule {
 struct Transition {
     #[serde(rename = "StorageClass")]
     _class: String,
+    date: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +137,10 @@ impl Setting for Lifecycle {
 impl LifecycleRule {
     fn check(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
+        let mut dates = self.transitions.iter().filter_map(|transition| transition.date.as_deref());
+        if dates.any(|date| midnight(date).is_none()) {
+            return invalid("'Date' must be at midnight GMT");
+        }
         if !self.transitions.is_empty() || !self.noncurrent_transitions.is_empty() {
             return Err(Refusal::Lacking("a transition to another storage class"));
         }
@@ -154,6 +159,8 @@ impl LifecycleRule {
         }
         let (by_tag, by_size) = (self.of(Filter::has_tags), self.of(Filter::has_sizes));
         if let Some(Expiration { date, days, expired_object_delete_marker: marker }) = &self.expiration {
+            // Tools that fill in every field send `false` beside an age, which asks for nothing.
+            let marker = marker.filter(|&is_on| is_on || (date.is_none() && days.is_none()));
             match (date, days, marker) {
                 (Some(date), None, None) if midnight(date).is_none() => {
                     return invalid("'Date' must be at midnight GMT");
@@ -418,6 +425,7 @@ mod tests {
         for part in [
             r#""Expiration": {"Days": 0}"#,
             r#""Expiration": {"Date": "2026-12-18T10:00:00Z"}"#,
+            r#""Transition": [{"Date": "2026-12-18T10:00:00Z", "StorageClass": "GLACIER"}]"#,
             r#""NoncurrentVersionExpiration": {"NoncurrentDays": 0}"#,
             r#""AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 0}"#,
         ] {

@@ -16,13 +16,36 @@ pub struct OwnershipRule {
     pub object_ownership: ObjectOwnership,
 }
 
-/// A bucket has one owner and everything in it is his, so the last two are the same here.
+/// A key's rights on a bucket cover every object in it, so the last two differ only in the owner that ACLs report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectOwnership {
     /// There are no ACLs.
     BucketOwnerEnforced,
     BucketOwnerPreferred,
     ObjectWriter,
+}
+
+impl ObjectOwnership {
+    /// Parses the value of `x-amz-object-ownership`.
+    pub fn named(name: &str) -> Option<Self> {
+        match name {
+            "BucketOwnerEnforced" => Some(Self::BucketOwnerEnforced),
+            "BucketOwnerPreferred" => Some(Self::BucketOwnerPreferred),
+            "ObjectWriter" => Some(Self::ObjectWriter),
+            _ => None,
+        }
+    }
+}
+
+impl OwnershipControls {
+    pub fn new(object_ownership: ObjectOwnership) -> Self {
+        Self { rules: vec![OwnershipRule { object_ownership }] }
+    }
+
+    /// The value of its only rule.
+    pub fn ownership(&self) -> Option<ObjectOwnership> {
+        self.rules.first().map(|rule| rule.object_ownership)
+    }
 }
 
 impl Setting for OwnershipControls {

@@ -2,7 +2,7 @@
 //!
 //! An object's stands among its stored headers, and is never given back with them.
 
-use super::{Context, denied, empty, owner, write_owner, xml_response};
+use super::{Context, denied, empty, owner, xml_response};
 use crate::access::AclRefusal;
 use crate::auth::{AuthError, KeyLookup as _};
 use crate::domain::{Bucket, DomainError, Right};
@@ -12,7 +12,8 @@ use crate::s3::headers::{ACL as HEADER, acl_of, text_of};
 use crate::s3::xml::{self, Element, XmlWriter};
 use hayloft_common::schema::Headers;
 use hayloft_common::schema::setting::{
-    self, AccessList, Acl, CannedAcl, Grant, Grantee, MAX_GRANTS, Permission, Setting as _,
+    self, AccessList, Acl, CannedAcl, Grant, Grantee, MAX_GRANTS, ObjectOwnership, OwnershipControls,
+    Permission, Setting as _,
 };
 use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use std::sync::Arc;
 const MAX_BODY: usize = 64 << 10;
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const KEYS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+const OWNER_FULL_CONTROL: &str = "bucket-owner-full-control";
+const OWNER_READ: &str = "bucket-owner-read";
 const USER: &str =
     "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\"";
 const GROUP: &str = "Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"Group\"";
@@ -37,7 +40,7 @@ fn of_request(headers: &HeaderMap, owner: &str) -> S3Result<Option<AccessList>> 
     let canned = match text_of(headers, HEADER)? {
         None => None,
         // The owner of a bucket owns what is in it.
-        Some("bucket-owner-full-control" | "bucket-owner-read") => Some(CannedAcl::Private),
+        Some(OWNER_FULL_CONTROL | OWNER_READ) => Some(CannedAcl::Private),
         Some(other) => Some(CannedAcl::named(other).ok_or_else(|| match other {
             "aws-exec-read" | "log-delivery-write" => {
                 S3Error::not_implemented(format_args!("the ACL `{other}`"))
@@ -127,8 +130,78 @@ fn of_document(bytes: &[u8], owner: &str) -> S3Result<AccessList> {
 pub(super) async fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
     headers.retain(|(name, _)| name != HEADER);
     let Some(acl) = of_request(&cx.request.headers, owner(&cx.request).0)? else { return Ok(()) };
+    let canned = text_of(&cx.request.headers, HEADER)?;
+    // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
+    let is_owners = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
+    let refusal = cx.standing.as_ref().and_then(|standing| standing.rules.takes_acl(&acl).err());
+    if is_owners && refusal == Some(AclRefusal::SwitchedOff) {
+        return Ok(());
+    }
     check(cx, &acl).await?;
+    let acl = match (canned, guest(cx)) {
+        (Some(OWNER_FULL_CONTROL), Some(guest)) => of_guest(cx, guest, Permission::FullControl).await?,
+        (Some(OWNER_READ), Some(guest)) => of_guest(cx, guest, Permission::Read).await?,
+        _ => acl,
+    };
     set(headers, &acl);
+    Ok(())
+}
+
+/// The caller's key id and the bucket, if the key has no rights of its own there. S3 would call it another account.
+fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
+    let standing = cx.standing.as_ref().filter(|standing| !standing.given.any())?;
+    Some((cx.key()?, &standing.bucket))
+}
+
+/// The ACL of a guest's upload that grants something to the bucket's owner.
+///
+/// The guest keeps control of the object only where the bucket's ACL admitted it. A policy that allows uploads alone must not
+/// let it read them too.
+async fn of_guest(cx: &Context, (id, bucket): (&str, &Bucket), gives: Permission) -> S3Result<AccessList> {
+    let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
+    let mut grants = Vec::new();
+    if of_bucket.is_some_and(|acl| acl.canned.gives(Permission::Write, Some(id))) {
+        grants.push(Grant { to: Grantee::Key(id.to_owned()), gives: Permission::FullControl });
+    }
+    grants.push(Grant { to: Grantee::BucketOwner, gives });
+    Ok(AccessList::Grants(grants))
+}
+
+/// An owner as ACLs report it.
+#[derive(Clone)]
+struct Owner {
+    id: String,
+    name: String,
+}
+
+impl Owner {
+    fn caller(cx: &Context) -> Self {
+        let (id, name) = owner(&cx.request);
+        Self { id: id.to_owned(), name: name.to_owned() }
+    }
+
+    /// A key with rights on the bucket sees itself as the owner; a guest sees a key that has the owner right.
+    async fn of_bucket(cx: &Context) -> S3Result<Self> {
+        let key = match guest(cx) {
+            Some((_, bucket)) => cx.gateway.control.first_owner(bucket.id()).await?,
+            None => None,
+        };
+        Ok(key.map_or_else(|| Self::caller(cx), |key| Self { id: key.id.0, name: key.name.value }))
+    }
+}
+
+async fn ownership(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectOwnership>> {
+    let controls = cx.gateway.control.settings(bucket.id()).await?.get::<OwnershipControls>()?;
+    Ok(controls.and_then(|controls| controls.ownership()))
+}
+
+/// Refuses to disable ACLs on a bucket whose own ACL grants anything to others: they would lose access unnoticed.
+pub(super) fn check_ownership(controls: &OwnershipControls, acl: &AccessList) -> S3Result<()> {
+    let grants_nothing = *acl == AccessList::PRIVATE || *acl == AccessList::Grants(Vec::new());
+    if controls.ownership() == Some(ObjectOwnership::BucketOwnerEnforced) && !grants_nothing {
+        let text = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting";
+        return Err(S3Error::new(Code::InvalidBucketAclWithObjectOwnership, text));
+    }
     Ok(())
 }
 
@@ -164,17 +237,29 @@ async fn check(cx: &Context, acl: &AccessList) -> S3Result<()> {
     Ok(())
 }
 
-async fn response(cx: &Context, acl: &AccessList) -> S3Result<S3Response> {
+async fn response(
+    cx: &Context,
+    acl: &AccessList,
+    owner: &Owner,
+    bucket_owner: &Owner,
+) -> S3Result<S3Response> {
     let mut xml = XmlWriter::with_root(Acl::ELEMENT);
-    write_owner(&mut xml, "Owner", &cx.request);
+    xml.open("Owner").text("ID", &owner.id).text("DisplayName", &owner.name).close("Owner");
     xml.open("AccessControlList");
-    let (me, my_name) = owner(&cx.request);
-    for Grant { to, gives } in acl.grants(me) {
+    let mut grants = acl.grants(&owner.id);
+    // S3 promises no order; some clients expect groups first.
+    grants.sort_by_key(|grant| !grant.to.is_group());
+    for Grant { to, gives } in grants {
         xml.open("Grant");
         match &to {
             Grantee::Everybody => xml.raw_open(GROUP).text("URI", EVERYBODY),
             Grantee::Keys => xml.raw_open(GROUP).text("URI", KEYS),
-            Grantee::Key(id) if id == me => xml.raw_open(USER).text("ID", id).text("DisplayName", my_name),
+            Grantee::BucketOwner => {
+                xml.raw_open(USER).text("ID", &bucket_owner.id).text("DisplayName", &bucket_owner.name)
+            }
+            Grantee::Key(id) if *id == owner.id => {
+                xml.raw_open(USER).text("ID", id).text("DisplayName", &owner.name)
+            }
             Grantee::Key(id) => {
                 let key = cx.gateway.find(id).await.map_err(AuthError::Lookup)?;
                 let name = key.as_ref().map(|key| key.name.value.as_str());
@@ -189,7 +274,9 @@ async fn response(cx: &Context, acl: &AccessList) -> S3Result<S3Response> {
 
 pub(in crate::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let acl = cx.gateway.control.setting::<Acl>(&bucket).await?.map(|acl| acl.canned).unwrap_or_default();
-    response(&cx, &acl).await
+    let is_disabled = ownership(&cx, &bucket).await? == Some(ObjectOwnership::BucketOwnerEnforced);
+    let owner = Owner::of_bucket(&cx).await?;
+    response(&cx, &if is_disabled { AccessList::PRIVATE } else { acl }, &owner, &owner).await
 }
 
 pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -198,25 +285,34 @@ pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Res
     if !cx.may_by_acl(head.headers(), Permission::ReadAcp) {
         return Err(denied(&cx.request));
     }
-    let mut response = response(&cx, &acl_of(head.headers())).await?;
+    let (acl, bucket_owner) = (acl_of(head.headers()), Owner::of_bucket(&cx).await?);
+    let handed_over = Grant { to: Grantee::BucketOwner, gives: Permission::FullControl };
+    let is_handed_over = matches!(&acl, AccessList::Grants(grants) if grants.contains(&handed_over));
+    let (acl, owner) = match ownership(&cx, &bucket).await? {
+        Some(ObjectOwnership::BucketOwnerEnforced) => (AccessList::PRIVATE, bucket_owner.clone()),
+        Some(ObjectOwnership::BucketOwnerPreferred) if is_handed_over => (acl, bucket_owner.clone()),
+        // An object's writer is not recorded.
+        _ => (acl, Owner::caller(&cx)),
+    };
+    let mut response = response(&cx, &acl, &owner, &bucket_owner).await?;
     cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)
 }
 
 /// The ACL that is put, by headers or by a document.
-async fn wanted(cx: &mut Context) -> S3Result<AccessList> {
+async fn wanted(cx: &mut Context, owner: &str) -> S3Result<AccessList> {
     let body = cx.read_xml(MAX_BODY, false).await?;
-    let owner = owner(&cx.request).0.to_owned();
-    let acl = match of_request(&cx.request.headers, &owner)? {
+    let acl = match of_request(&cx.request.headers, owner)? {
         Some(acl) => acl,
-        None => of_document(&body, &owner)?,
+        None => of_document(&body, owner)?,
     };
     check(cx, &acl).await?;
     Ok(acl)
 }
 
 pub(in crate::s3) async fn put_bucket(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let acl = wanted(&mut cx).await?;
+    let owner = Owner::of_bucket(&cx).await?;
+    let acl = wanted(&mut cx, &owner.id).await?;
     set_bucket(&cx, &bucket, acl).await?;
     Ok(empty(StatusCode::OK))
 }
@@ -239,11 +335,6 @@ pub(super) async fn of_new_bucket(cx: &Context) -> S3Result<AccessList> {
     Ok(acl)
 }
 
-/// Gives a new bucket its ACL.
-pub(super) async fn begin_bucket(cx: &Context, bucket: &Bucket, acl: AccessList) -> S3Result<()> {
-    if acl == AccessList::PRIVATE { Ok(()) } else { set_bucket(cx, bucket, acl).await }
-}
-
 pub(in crate::s3) async fn put_object(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let name = cx.request.version()?;
     if cx.asks_object {
@@ -252,7 +343,8 @@ pub(in crate::s3) async fn put_object(mut cx: Context, bucket: Arc<Bucket>) -> S
             return Err(denied(&cx.request));
         }
     }
-    let acl = wanted(&mut cx).await?;
+    let owner = Owner::caller(&cx);
+    let acl = wanted(&mut cx, &owner.id).await?;
     let change = |headers: &mut Headers| {
         if !cx.may_by_acl(headers, Permission::WriteAcp) {
             return Err(DomainError::AccessDenied { bucket: bucket.name.clone(), need: Right::Write });

@@ -1,16 +1,21 @@
 //! Buckets: create, look, delete, list.
 
-use super::{Context, acl, empty, lock, set, write_owner, xml_response};
-use crate::domain::Bucket;
+use super::{Context, acl, empty, lock, set, setting, write_owner, xml_response};
+use crate::auth::sigv4::Authorization;
+use crate::domain::{Bucket, DomainError};
 use crate::http::date;
 use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::{self, XmlWriter};
+use hayloft_common::schema::setting::{
+    AccessList, Acl, ObjectOwnership, OwnershipControls, Setting, Tagging, encode,
+};
 use http::StatusCode;
 use std::sync::Arc;
 
 /// Longest body of CreateBucket.
 const MAX_BODY: usize = 64 << 10;
+const OWNERSHIP: &str = "x-amz-object-ownership";
 
 pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
     let request = &cx.request;
@@ -52,17 +57,64 @@ pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
 
 pub(in crate::s3) async fn create(mut cx: Context) -> S3Result<S3Response> {
     let body = cx.read_xml(MAX_BODY, false).await?;
-    xml::check_create_bucket(&body)?;
-    let request = &cx.request;
-    let (acl, has_lock) = (acl::of_new_bucket(&cx).await?, lock::is_wanted(&cx)?);
-    let bucket = cx.gateway.control.create_bucket_as(&request.key()?.id, &request.bucket).await?;
-    acl::begin_bucket(&cx, &bucket, acl).await?;
-    if has_lock {
-        lock::begin_bucket(&cx, &bucket).await?;
+    let (settings, has_lock) = (initial_settings(&cx, &body).await?, lock::is_wanted(&cx)?);
+    let (control, request) = (&cx.gateway.control, &cx.request);
+    if !settings.is_empty() {
+        control.check_nodes()?;
+    }
+    match control.create_bucket_as(&request.key()?.id, &request.bucket).await {
+        Ok(bucket) => {
+            for (number, document) in settings {
+                control.set_setting(bucket.id(), number, Some(document)).await?;
+            }
+            if has_lock {
+                lock::begin_bucket(&cx, &bucket).await?;
+            }
+        }
+        Err(error @ DomainError::BucketAlreadyOwnedByYou { .. }) => {
+            if has_lock || !settings.is_empty() || !may_create_again(&cx).await? {
+                return Err(error.into());
+            }
+        }
+        Err(error) => return Err(error.into()),
     }
     let mut response = empty(StatusCode::OK);
-    set(response.headers_mut(), "location", &format!("/{}", bucket.name));
+    set(response.headers_mut(), "location", &format!("/{}", request.bucket));
     Ok(response)
+}
+
+/// The settings that CreateBucket asks for, validated and in their stored form, so that a refusal leaves no bucket behind.
+async fn initial_settings(cx: &Context, body: &[u8]) -> S3Result<Vec<(u16, Vec<u8>)>> {
+    fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
+        Ok((S::NUMBER, encode(setting).map_err(setting::refused)?))
+    }
+
+    let (tags, canned) = (xml::parse_create_bucket(body)?, acl::of_new_bucket(cx).await?);
+    let mut settings = Vec::new();
+    if let Some(name) = cx.request.header(OWNERSHIP)? {
+        let invalid = || S3Error::argument(OWNERSHIP, name, format!("Invalid {OWNERSHIP} header: {name}"));
+        let controls = OwnershipControls::new(ObjectOwnership::named(name).ok_or_else(invalid)?);
+        acl::check_ownership(&controls, &canned)?;
+        settings.push(stored(&controls)?);
+    }
+    if canned != AccessList::PRIVATE {
+        settings.push(stored(&Acl { canned })?);
+    }
+    if !tags.tags.is_empty() {
+        settings.push(stored(&Tagging { set: tags })?);
+    }
+    Ok(settings)
+}
+
+/// Whether creating a bucket that the caller already owns succeeds. S3 allows that in `us-east-1` only, and clients that sign for
+/// that region rely on it. S3 also resets the bucket's ACL then; here a bucket with an ACL is reported as existing instead.
+async fn may_create_again(cx: &Context) -> S3Result<bool> {
+    let signed = cx.request.header("authorization")?.and_then(|header| Authorization::parse(header).ok());
+    if signed.is_none_or(|signed| signed.credential.region != "us-east-1") {
+        return Ok(false);
+    }
+    let bucket = cx.gateway.control.resolve(&cx.request.bucket).await?;
+    Ok(cx.gateway.control.setting::<Acl>(&bucket).await?.is_none())
 }
 
 pub(in crate::s3) async fn head(cx: Context, _: Arc<Bucket>) -> S3Result<S3Response> {

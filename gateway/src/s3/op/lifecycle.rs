@@ -1,24 +1,49 @@
 //! The rules by which a bucket's objects come of age, and what answers say of that.
 
-use super::{Context, setting};
-use crate::domain::{Bucket, Gateway};
+use super::{Context, set, setting};
+use crate::domain::{Bucket, Gateway, TRANSITION_MINIMUM};
 use crate::http::{date, percent};
 use crate::s3::S3Response;
-use crate::s3::error::{Code, S3Result};
+use crate::s3::error::{Code, S3Error, S3Result};
 use hayloft_common::schema::setting::{Aged, Lifecycle};
 use std::sync::Arc;
 
+/// It has no effect without transitions, but Terraform's AWS provider waits until it reads back the value that it sent.
+const MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
+const DEFAULT_MINIMUM: &str = "all_storage_classes_128K";
+const VARYING_MINIMUM: &str = "varies_by_storage_class";
+
 pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let text = "The lifecycle configuration does not exist";
-    setting::get::<Lifecycle>(cx, bucket, setting::Unset::Missing(Code::NoSuchLifecycleConfiguration, text))
-        .await
+    let (gateway, id) = (cx.gateway.clone(), bucket.id());
+    let unset = setting::Unset::Missing(
+        Code::NoSuchLifecycleConfiguration,
+        "The lifecycle configuration does not exist",
+    );
+    let mut response = setting::get::<Lifecycle>(cx, bucket, unset).await?;
+    // Reading the rules has just refreshed the cache.
+    let varies = gateway.control.settings(id).await?.row.document(TRANSITION_MINIMUM).is_some();
+    set(response.headers_mut(), MINIMUM, if varies { VARYING_MINIMUM } else { DEFAULT_MINIMUM });
+    Ok(response)
 }
 
 pub(in crate::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    setting::put_completed(cx, bucket, Lifecycle::name_rules).await
+    let (minimum, note) = match cx.request.header(MINIMUM)? {
+        None | Some(DEFAULT_MINIMUM) => (DEFAULT_MINIMUM, None),
+        Some(VARYING_MINIMUM) => (VARYING_MINIMUM, Some(format!("\"{VARYING_MINIMUM}\"").into_bytes())),
+        Some(other) => {
+            let text = format!("Invalid TransitionDefaultMinimumObjectSize found: {other}");
+            return Err(S3Error::new(Code::InvalidRequest, text));
+        }
+    };
+    let (gateway, id) = (cx.gateway.clone(), bucket.id());
+    let mut response = setting::put_completed(cx, bucket, Lifecycle::name_rules).await?;
+    gateway.control.set_setting(id, TRANSITION_MINIMUM, note).await?;
+    set(response.headers_mut(), MINIMUM, minimum);
+    Ok(response)
 }
 
 pub(in crate::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    cx.gateway.control.set_setting(bucket.id(), TRANSITION_MINIMUM, None).await?;
     setting::delete::<Lifecycle>(cx, bucket).await
 }
 

@@ -1,13 +1,14 @@
 //! Settings of buckets: one way for all of them, and the truth about those that are not set.
 
-use super::{Context, empty, xml_response};
+use super::{Context, acl, empty, xml_response};
 use crate::domain::{Bucket, DomainError};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::{self, XmlWriter};
 use hayloft_common::limits::MAX_SETTING;
-use hayloft_common::schema::setting::{self, Refusal, Setting};
+use hayloft_common::schema::setting::{self, Acl, OwnershipControls, Refusal, Setting};
 use http::StatusCode;
+use std::any::Any;
 use std::sync::Arc;
 
 /// Longest document: what is stored is shorter.
@@ -69,6 +70,12 @@ pub(super) async fn put_completed<S: Setting>(
     let mut setting = xml::read_setting::<S>(&body)?;
     complete(&mut setting);
     let document = setting::encode(&setting).map_err(refused)?;
+    let controls = (&setting as &dyn Any).downcast_ref::<OwnershipControls>();
+    if let Some(controls) = controls
+        && let Some(acl) = cx.gateway.control.setting::<Acl>(&bucket).await?
+    {
+        acl::check_ownership(controls, &acl.canned)?;
+    }
     cx.gateway.control.set_setting(bucket.id(), S::NUMBER, Some(document)).await?;
     Ok(empty(StatusCode::OK))
 }

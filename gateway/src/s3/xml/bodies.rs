@@ -1,4 +1,4 @@
-//! The XML bodies of requests: DeleteObjects, CompleteMultipartUpload, CreateBucket. Strict: an element
+//! The XML bodies of requests: DeleteObjects and CompleteMultipartUpload. Strict: an element
 //! that asks for something we don't know is an error, never dropped.
 
 use super::reader::{Element, parse};
@@ -132,26 +132,11 @@ fn completed_part(part: &Element) -> S3Result<CompletedPart> {
     Ok(CompletedPart { number, etag, checksum })
 }
 
-/// Checks the body of CreateBucket. Any location will do: a store of one's own has no regions, and clients name the one
-/// of their settings.
-pub fn check_create_bucket(bytes: &[u8]) -> S3Result<()> {
-    if bytes.iter().all(u8::is_ascii_whitespace) {
-        return Ok(());
-    }
-    let root = root(bytes, "CreateBucketConfiguration")?;
-    match root.unknown_child(&["LocationConstraint"]) {
-        Some(name) => Err(S3Error::not_implemented(format_args!("{name} in CreateBucket"))),
-        None if root.children.len() > 1 => {
-            Err(S3Error::malformed_xml("there is more than one LocationConstraint"))
-        }
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::s3::error::Code;
+    use crate::s3::xml::parse_create_bucket;
     use proptest::prelude::*;
 
     #[test]
@@ -210,10 +195,10 @@ mod tests {
     fn any_location_constraint_will_do() {
         let check = |inner: &str| {
             let xml = format!("<CreateBucketConfiguration>{inner}</CreateBucketConfiguration>");
-            check_create_bucket(xml.as_bytes()).map_err(|e| e.code)
+            parse_create_bucket(xml.as_bytes()).map(drop).map_err(|e| e.code)
         };
         let constraint = "<LocationConstraint>eu-west-1</LocationConstraint>";
-        assert!(check_create_bucket(b" \n").is_ok());
+        assert!(parse_create_bucket(b" \n").is_ok());
         assert_eq!(check(""), Ok(()));
         assert_eq!(check("<LocationConstraint/>"), Ok(()));
         assert_eq!(check(constraint), Ok(()));
@@ -224,7 +209,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let _ = (parse_delete(&bytes), parse_complete(&bytes), check_create_bucket(&bytes));
+            let _ = (parse_delete(&bytes), parse_complete(&bytes), parse_create_bucket(&bytes));
         }
     }
 }

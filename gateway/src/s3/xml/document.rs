@@ -7,7 +7,7 @@ use super::bodies::root;
 use super::reader::Element;
 use super::writer::XmlWriter;
 use crate::s3::error::{S3Error, S3Result};
-use hayloft_common::schema::setting::{Kind, Setting};
+use hayloft_common::schema::setting::{Kind, Setting, TagSet};
 use serde::de::value::{Error, StrDeserializer};
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, Error as _, IntoDeserializer as _, MapAccess, SeqAccess,
@@ -31,6 +31,28 @@ pub fn encode_setting(bytes: &[u8], kind: &Kind) -> S3Result<Vec<u8>> {
 /// Reads a document whose fields are named as its elements.
 pub fn read_document<T: DeserializeOwned>(bytes: &[u8], element: &str) -> S3Result<T> {
     read(&root(bytes, element)?).map_err(S3Error::malformed_xml)
+}
+
+/// Parses the body of CreateBucket and returns its tags. Any location will do: a store of one's own has no regions, and clients
+/// name the one of their settings.
+pub fn parse_create_bucket(bytes: &[u8]) -> S3Result<TagSet> {
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Configuration {
+        #[serde(rename = "LocationConstraint")]
+        _location: Option<String>,
+        #[serde(default)]
+        tags: TagSet,
+    }
+
+    if bytes.iter().all(u8::is_ascii_whitespace) {
+        return Ok(TagSet::default());
+    }
+    let root = root(bytes, "CreateBucketConfiguration")?;
+    if let Some(name) = root.unknown_child(&["LocationConstraint", "Tags"]) {
+        return Err(S3Error::not_implemented(format_args!("{name} in CreateBucket")));
+    }
+    Ok(read::<Configuration>(&root).map_err(S3Error::malformed_xml)?.tags)
 }
 
 /// Writes a bucket setting.

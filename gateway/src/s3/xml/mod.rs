@@ -5,9 +5,7 @@ mod document;
 mod reader;
 mod writer;
 
-pub use bodies::{
-    CompletedPart, DeleteRequest, DeletedObject, check_create_bucket, parse_complete, parse_delete,
-};
-pub use document::{encode_setting, read_document, read_setting, write_setting};
+pub use bodies::{CompletedPart, DeleteRequest, DeletedObject, parse_complete, parse_delete};
+pub use document::{encode_setting, parse_create_bucket, read_document, read_setting, write_setting};
 pub use reader::{Element, XmlError, parse};
 pub use writer::XmlWriter;
