@@ -108,3 +108,45 @@ def test_a_token_for_some_calls(cluster: Cluster) -> None:
     assert call(cluster, "ListBuckets", token=secret[:-1] + ("0" if secret[-1] != "0" else "1"))[0] == 403
     done(cluster, f"DeleteAdminToken?id={token['id']}", {})
     assert call(cluster, f"GetAdminTokenInfo?id={token['id']}")[0] == 404
+
+
+def token_with(cluster: Cluster, *scope: str, **more: str) -> Any:
+    return done(cluster, "CreateAdminToken", {"name": "scoped", "scope": scope, **more})
+
+
+def test_a_token_grants_no_more_than_it_has(cluster: Cluster) -> None:
+    own = token_with(cluster, "CreateAdminToken", "UpdateAdminToken", "ListKeys", expiration="2100-01-01T00:00:00Z")
+    expired = token_with(cluster, "*", expiration="2001-01-01T00:00:00Z")
+    secret = own["secretToken"]
+    for path, body in [
+        ("CreateAdminToken", {"scope": ["*"]}),
+        ("CreateAdminToken", {"scope": ["ListKeys", "Metrics"]}),
+        ("CreateAdminToken", {"scope": ["ListKeys"], "neverExpires": True}),
+        (f"UpdateAdminToken?id={own['id']}", {"scope": ["*"]}),
+        (f"UpdateAdminToken?id={own['id']}", {"expiration": "2101-01-01T00:00:00Z"}),
+        (f"UpdateAdminToken?id={expired['id']}", {"expiration": "2099-01-01T00:00:00Z"}),
+    ]:
+        assert call(cluster, path, body, token=secret)[0] == 403, (path, body)
+    child = done(cluster, "CreateAdminToken", {"name": "child", "scope": ["ListKeys"]}, token=secret)
+    assert child["expiration"] == own["expiration"]
+    done(cluster, f"UpdateAdminToken?id={child['id']}", {"scope": ["ListKeys", "CreateAdminToken"]}, token=secret)
+    done(cluster, f"UpdateAdminToken?id={expired['id']}", {"scope": ["ListBuckets"]}, token=secret)
+    for token in (own, expired, child):
+        done(cluster, f"DeleteAdminToken?id={token['id']}", {})
+
+
+def test_existing_keys_are_obtained_only_with_their_own_scope(cluster: Cluster) -> None:
+    manager = token_with(cluster, "GetKeyInfo", "CreateKey", "UpdateKey")
+    trusted = token_with(cluster, "GetKeyInfo", "UpdateKey", "ShowSecretKey", "CreateBucket")
+    key = done(cluster, "CreateKey", {"name": "scoped"}, token=manager["secretToken"])
+    info, update = (f"{endpoint}?id={key['accessKeyId']}" for endpoint in ("GetKeyInfo", "UpdateKey"))
+    assert not done(cluster, info, token=manager["secretToken"]).get("secretAccessKey")
+    done(cluster, update, {"name": "renamed"}, token=manager["secretToken"])
+    may_create = {"allow": {"createBucket": True}}
+    assert call(cluster, "CreateKey", may_create, token=manager["secretToken"])[0] == 403
+    for path, body in [(f"{info}&showSecretKey=true", None), (update, {"name": "eve@example.org"}), (update, may_create)]:
+        assert call(cluster, path, body, token=manager["secretToken"])[0] == 403, (path, body)
+        done(cluster, path, body, token=trusted["secretToken"])
+    done(cluster, f"DeleteKey?id={key['accessKeyId']}", {})
+    for token in (manager, trusted):
+        done(cluster, f"DeleteAdminToken?id={token['id']}", {})

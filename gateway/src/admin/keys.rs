@@ -1,12 +1,14 @@
 //! Access keys.
 
+use super::delegation::KEY_SECRETS;
+use super::state::Holder;
 use super::{Admin, AdminError, Call};
 use crate::domain::{KeyChange, NewKey};
 use crate::http::date;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{BucketRow, KeyId, KeyRow, Permissions};
 use hayloft_proto::admin::{
-    BucketPermissions, ImportKey, KeyBucket, KeyInfo, KeyListItem, KeyPermissions, KeySettings,
+    BucketPermissions, Endpoint, ImportKey, KeyBucket, KeyInfo, KeyListItem, KeyPermissions, KeySettings,
 };
 use std::collections::BTreeMap;
 
@@ -33,6 +35,9 @@ impl Admin {
 
     pub(super) async fn key_info(&self, call: &Call) -> Result<KeyInfo, AdminError> {
         let show = call.query.get("showSecretKey") == Some("true");
+        if show {
+            call.holder.require(KEY_SECRETS, "show secret keys")?;
+        }
         let id = match (call.query.get("id"), call.query.get("search")) {
             (Some(id), None) => KeyId(id.to_owned()),
             (None, Some(text)) => self.find_key(text).await?,
@@ -57,12 +62,19 @@ impl Admin {
         }
     }
 
-    pub(super) async fn create_key(&self, settings: KeySettings) -> Result<KeyInfo, AdminError> {
+    pub(super) async fn create_key(
+        &self,
+        holder: &Holder,
+        settings: KeySettings,
+    ) -> Result<KeyInfo, AdminError> {
         let new = NewKey {
             name: settings.name.clone().unwrap_or_default(),
             expires_ms: expiration(&settings)?.flatten(),
             create_bucket: settings.allow.is_some_and(|allow| allow.create_bucket),
         };
+        if new.create_bucket {
+            authorize_create_bucket(holder)?;
+        }
         let row = self.gateway.control.create_key(new).await?;
         self.shown_key(&row, true).await
     }
@@ -84,14 +96,29 @@ impl Admin {
         self.shown_key(&row, true).await
     }
 
-    pub(super) async fn update_key(&self, id: &str, settings: KeySettings) -> Result<KeyInfo, AdminError> {
+    pub(super) async fn update_key(
+        &self,
+        holder: &Holder,
+        id: &str,
+        settings: KeySettings,
+    ) -> Result<KeyInfo, AdminError> {
         let create_bucket = match (settings.allow, settings.deny) {
             (_, Some(KeyPermissions { create_bucket: true })) => Some(false),
             (Some(KeyPermissions { create_bucket: true }), _) => Some(true),
             _ => None,
         };
+        let id = KeyId(id.to_owned());
+        let key = self.gateway.control.key_info(&id).await?;
+        if create_bucket == Some(true) && !key.create_bucket.value {
+            authorize_create_bucket(holder)?;
+        }
+        // Single sign-on hands a key to the user whose e-mail address is its name.
+        let is_new_address = |name: &str| name.contains('@') && !name.eq_ignore_ascii_case(&key.name.value);
+        if settings.name.as_deref().is_some_and(is_new_address) {
+            holder.require(KEY_SECRETS, "rename a key to an e-mail address")?;
+        }
         let change = KeyChange { expires_ms: expiration(&settings)?, name: settings.name, create_bucket };
-        let row = self.gateway.control.update_key(&KeyId(id.to_owned()), change).await?;
+        let row = self.gateway.control.update_key(&id, change).await?;
         self.shown_key(&row, false).await
     }
 
@@ -134,6 +161,10 @@ impl Admin {
             buckets: entries.into_values().collect(),
         })
     }
+}
+
+fn authorize_create_bucket(holder: &Holder) -> Result<(), AdminError> {
+    Ok(holder.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
 }
 
 #[expect(clippy::option_option, reason = "leave it, remove it, or set it")]

@@ -6,6 +6,7 @@
 mod buckets;
 mod check;
 mod cluster;
+mod delegation;
 mod events;
 mod health;
 mod history;
@@ -98,6 +99,10 @@ impl AdminError {
         Self::new(StatusCode::BAD_REQUEST, "InvalidRequest", message)
     }
 
+    fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", message)
+    }
+
     /// Whether it may be otherwise soon.
     pub(crate) fn is_outage(&self) -> bool {
         self.status.is_server_error()
@@ -123,6 +128,7 @@ impl From<DomainError> for AdminError {
                 (StatusCode::CONFLICT, "BucketAlreadyExists")
             }
             E::BucketState { .. } | E::Locked { .. } => (StatusCode::CONFLICT, "Conflict"),
+            E::QuotaExceeded { .. } => (StatusCode::CONFLICT, "QuotaExceeded"),
             E::BucketNotEmpty { .. } => (StatusCode::BAD_REQUEST, "BucketNotEmpty"),
             E::InvalidBucketName { .. } => (StatusCode::BAD_REQUEST, "InvalidBucketName"),
             E::LastAlias { .. } | E::InvalidArgument { .. } => (StatusCode::BAD_REQUEST, "InvalidRequest"),
@@ -136,6 +142,12 @@ impl From<DomainError> for AdminError {
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
         };
         Self::new(status, code, error.to_string())
+    }
+}
+
+impl From<delegation::Escalation> for AdminError {
+    fn from(error: delegation::Escalation) -> Self {
+        Self::forbidden(error.to_string())
     }
 }
 
@@ -261,7 +273,7 @@ impl Admin {
         };
         if !holder.covers(endpoint.name()) {
             let text = format!("this token is not for {}", endpoint.name());
-            return Err(AdminError::new(StatusCode::FORBIDDEN, "Forbidden", text));
+            return Err(AdminError::forbidden(text));
         }
         if request.method().as_str() != endpoint.method() {
             let text = format!("{path} takes {}, not {}", endpoint.method(), request.method());
@@ -296,8 +308,10 @@ impl Admin {
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
             Endpoint::GetAdminTokenInfo => json(&self.token_info(call).await?),
             Endpoint::GetCurrentAdminTokenInfo => json(&self.shown_holder(&call.holder)),
-            Endpoint::CreateAdminToken => json(&self.create_token(call.json()?).await?),
-            Endpoint::UpdateAdminToken => json(&self.update_token(call.need("id")?, call.json()?).await?),
+            Endpoint::CreateAdminToken => json(&self.create_token(&call.holder, call.json()?).await?),
+            Endpoint::UpdateAdminToken => {
+                json(&self.update_token(&call.holder, call.need("id")?, call.json()?).await?)
+            }
             Endpoint::DeleteAdminToken => json(&self.delete_token(call.need("id")?).await?),
             Endpoint::ListKeysInfo => json(&self.list_keys_info(call).await?),
             Endpoint::ListBucketsInfo => json(&self.list_buckets_info(call).await?),
@@ -316,9 +330,11 @@ impl Admin {
             Endpoint::ClusterLayoutSkipDeadNodes => json(&self.skip_dead_nodes(call.json()?).await?),
             Endpoint::ListKeys => json(&self.list_keys(call).await?),
             Endpoint::GetKeyInfo => json(&self.key_info(call).await?),
-            Endpoint::CreateKey => json(&self.create_key(call.json()?).await?),
+            Endpoint::CreateKey => json(&self.create_key(&call.holder, call.json()?).await?),
             Endpoint::ImportKey => json(&self.import_key(call.json()?).await?),
-            Endpoint::UpdateKey => json(&self.update_key(call.need("id")?, call.json()?).await?),
+            Endpoint::UpdateKey => {
+                json(&self.update_key(&call.holder, call.need("id")?, call.json()?).await?)
+            }
             Endpoint::DeleteKey => json(&self.delete_key(call.need("id")?).await?),
             Endpoint::ListBuckets => json(&self.list_buckets(call).await?),
             Endpoint::GetBucketInfo => json(&self.bucket_info(call).await?),
@@ -358,7 +374,7 @@ impl Admin {
                 (None, _) => !access.metrics_require_token,
             }
         };
-        if !allowed && !self.holder(given).await.is_ok_and(|holder| holder.covers("Metrics")) {
+        if !allowed && !self.holder(given).await.is_ok_and(|holder| holder.covers(delegation::METRICS)) {
             return Err(AdminError::new(
                 StatusCode::FORBIDDEN,
                 "Forbidden",

@@ -1,17 +1,13 @@
 //! Who may use the interface: the master token of the configuration, and tokens made here, each for some endpoints.
 
+use super::delegation::{KEY_SECRETS, METRICS};
 use super::state::Holder;
 use super::{Admin, AdminError, Call};
 use crate::domain::TokenChange;
 use crate::http::date;
 use hayloft_common::schema::AdminTokenRow;
 use hayloft_proto::admin::{AdminToken, AdminTokenSettings, Endpoint};
-use http::StatusCode;
 use std::sync::Arc;
-
-fn forbidden(text: impl Into<String>) -> AdminError {
-    AdminError::new(StatusCode::FORBIDDEN, "Forbidden", text)
-}
 
 fn no_such_token(id: &str) -> AdminError {
     AdminError::not_found("NoSuchAdminToken", format!("there is no admin token `{id}`"))
@@ -35,11 +31,12 @@ pub(super) fn expiration(text: Option<&str>, never: bool) -> Result<Option<Optio
 
 fn change(settings: AdminTokenSettings) -> Result<TokenChange, AdminError> {
     let AdminTokenSettings { name, expiration: text, never_expires, scope } = settings;
-    let is_known =
-        |name: &&String| Endpoint::from_name(name).is_none() && !["*", "Metrics"].contains(&name.as_str());
-    if let Some(unknown) = scope.iter().flatten().find(is_known) {
+    let is_unknown = |name: &&String| {
+        Endpoint::from_name(name).is_none() && !["*", METRICS, KEY_SECRETS].contains(&name.as_str())
+    };
+    if let Some(unknown) = scope.iter().flatten().find(is_unknown) {
         return Err(AdminError::bad(format!(
-            "there is no endpoint `{unknown}`: write its name, `Metrics` or `*`"
+            "there is no endpoint `{unknown}`: write its name, `{METRICS}`, `{KEY_SECRETS}` or `*`"
         )));
     }
     Ok(TokenChange { name, expires_ms: expiration(text.as_deref(), never_expires)?, scope })
@@ -48,7 +45,7 @@ fn change(settings: AdminTokenSettings) -> Result<TokenChange, AdminError> {
 impl Admin {
     /// Who sent this token.
     pub(crate) async fn holder(&self, given: Option<&str>) -> Result<Holder, AdminError> {
-        let wrong = || forbidden("the admin token is missing or wrong");
+        let wrong = || AdminError::forbidden("the admin token is missing or wrong");
         let given = given.ok_or_else(wrong)?;
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(given)) {
             return Ok(Holder::Master);
@@ -125,18 +122,25 @@ impl Admin {
         }
     }
 
-    pub(super) async fn create_token(&self, settings: AdminTokenSettings) -> Result<AdminToken, AdminError> {
-        let (row, text) = self.gateway.control.create_admin_token(change(settings)?).await?;
+    pub(super) async fn create_token(
+        &self,
+        holder: &Holder,
+        settings: AdminTokenSettings,
+    ) -> Result<AdminToken, AdminError> {
+        let new = holder.authorize_new_token(change(settings)?)?;
+        let (row, text) = self.gateway.control.create_admin_token(new).await?;
         Ok(AdminToken { secret_token: Some(text), ..self.shown_token(&row) })
     }
 
     pub(super) async fn update_token(
         &self,
+        holder: &Holder,
         id: &str,
         settings: AdminTokenSettings,
     ) -> Result<AdminToken, AdminError> {
-        let row = self.token_row(id).await?;
-        Ok(self.shown_token(&self.gateway.control.update_admin_token(&row, change(settings)?).await?))
+        let (row, change) = (self.token_row(id).await?, change(settings)?);
+        holder.authorize_token_change(&row, &change)?;
+        Ok(self.shown_token(&self.gateway.control.update_admin_token(&row, change).await?))
     }
 
     pub(super) async fn delete_token(&self, id: &str) -> Result<(), AdminError> {

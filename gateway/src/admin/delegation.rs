@@ -1,0 +1,70 @@
+//! Keeps an admin token from granting or revealing more than it has.
+
+use super::state::Holder;
+use crate::domain::TokenChange;
+use hayloft_common::schema::AdminTokenRow;
+
+/// The scope for `/metrics`.
+pub(super) const METRICS: &str = "Metrics";
+/// The scope for obtaining existing access keys, and with them their objects.
+pub(super) const KEY_SECRETS: &str = "ShowSecretKey";
+
+/// A request that would give more than its token has.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Escalation {
+    #[error("this token cannot {action}: it lacks the scope `{scope}`")]
+    Scope { action: &'static str, scope: String },
+    #[error("this token cannot grant access beyond its own expiration")]
+    Lifetime,
+}
+
+/// Whether the expiry `a` is later than `b`. `None` is never.
+fn outlasts(a: Option<u64>, b: Option<u64>) -> bool {
+    a.unwrap_or(u64::MAX) > b.unwrap_or(u64::MAX)
+}
+
+impl Holder {
+    fn expires_ms(&self) -> Option<u64> {
+        match self {
+            Self::Master | Self::Person(_) => None,
+            Self::Token(row) => row.expires_ms.value,
+        }
+    }
+
+    /// Refuses `action` unless the holder has `scope`.
+    pub(super) fn require(&self, scope: &str, action: &'static str) -> Result<(), Escalation> {
+        if self.covers(scope) {
+            return Ok(());
+        }
+        Err(Escalation::Scope { action, scope: scope.to_owned() })
+    }
+
+    fn check_grant(&self, scope: &[String], expires_ms: Option<u64>) -> Result<(), Escalation> {
+        scope.iter().try_for_each(|name| self.require(name, "grant more than it has"))?;
+        if outlasts(expires_ms, self.expires_ms()) {
+            return Err(Escalation::Lifetime);
+        }
+        Ok(())
+    }
+
+    /// Checks a token that the holder creates. Without an expiry of its own it expires with the holder.
+    pub(super) fn authorize_new_token(&self, new: TokenChange) -> Result<TokenChange, Escalation> {
+        let expires_ms = new.expires_ms.unwrap_or(self.expires_ms());
+        self.check_grant(new.scope.as_deref().unwrap_or_default(), expires_ms)?;
+        Ok(TokenChange { expires_ms: Some(expires_ms), ..new })
+    }
+
+    /// Any token may be restricted. A token may be extended only if the holder could have created the result.
+    pub(super) fn authorize_token_change(
+        &self,
+        token: &AdminTokenRow,
+        change: &TokenChange,
+    ) -> Result<(), Escalation> {
+        let scope = change.scope.as_ref().unwrap_or(&token.scope.value);
+        let expires_ms = change.expires_ms.unwrap_or(token.expires_ms.value);
+        if scope.iter().all(|name| token.covers(name)) && !outlasts(expires_ms, token.expires_ms.value) {
+            return Ok(());
+        }
+        self.check_grant(scope, expires_ms)
+    }
+}
