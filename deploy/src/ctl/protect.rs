@@ -31,14 +31,36 @@ pub struct RestoreOptions {
 }
 
 /// What makes a bucket one in which `days` are left to take back whatever its keys do.
-fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 3], serde_json::Error> {
+fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde_json::Error> {
     let policy = json!({"Version": "2012-10-17", "Statement": [{
         "Sid": "HayloftProtect",
         "Effect": "Deny",
         "Principal": "*",
         "Action": "s3:DeleteObjectVersion",
         "Resource": format!("arn:aws:s3:::{name}/*"),
+    }, {
+        // These change a version in place, so no earlier version holds the old value. An upload may still set tags and an ACL:
+        // only uploads have `s3:ObjectCreationOperation`.
+        "Sid": "HayloftProtectMetadata",
+        "Effect": "Deny",
+        "Principal": "*",
+        "Action": [
+            "s3:PutObjectAcl",
+            "s3:PutObjectVersionAcl",
+            "s3:PutObjectTagging",
+            "s3:PutObjectVersionTagging",
+            "s3:DeleteObjectTagging",
+            "s3:DeleteObjectVersionTagging",
+        ],
+        "Resource": format!("arn:aws:s3:::{name}/*"),
+        "Condition": {"Null": {"s3:ObjectCreationOperation": "true"}},
     }]});
+    let public_access_block = json!({
+        "BlockPublicAcls": true,
+        "IgnorePublicAcls": true,
+        "BlockPublicPolicy": true,
+        "RestrictPublicBuckets": true,
+    });
     let rule = json!({
         "ID": "protect",
         "Status": "Enabled",
@@ -50,6 +72,7 @@ fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 3], serde
     Ok([
         ("versioning", json!({"Status": "Enabled"})),
         ("policy", json!({"Bucket": name, "Policy": serde_json::to_string_pretty(&policy)?})),
+        ("publicAccessBlock", public_access_block),
         ("lifecycle", json!({"Rule": [rule]})),
     ])
 }

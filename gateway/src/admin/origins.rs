@@ -2,7 +2,7 @@
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
-use crate::domain::{Bucket, DomainError, ListRequest, ListStart, Listed, ObjectEntry, Origin};
+use crate::domain::{Bucket, DomainError, Keeps, ListRequest, ListStart, Listed, ObjectEntry, Origin};
 use crate::limits::{CONTROL_REFRESH, FAN_OUT};
 use crate::origin::fill;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -151,16 +151,21 @@ impl Admin {
         let mut found = Comparison { next, ..Comparison::default() };
         let last = there.keys().next_back().cloned().unwrap_or_default();
         let known = fill::known(&self.gateway, &bucket, &after, &last).await?;
+        let is_versioned = self.gateway.control.keeps(bucket.id()).await? == Keeps::Versions;
         for (key, theirs) in there {
             let (theirs, ours) = (theirs.version, here.remove(&key).map(|entry| entry.version));
+            // In a versioned bucket, an object that was overwritten or deleted must still be here as an earlier version.
+            let is_lost = is_versioned
+                && !known.get(&key).into_iter().flatten().any(|seen| seen.has_content_of(&theirs));
             match ours {
                 Some(ours) if (ours.size, &ours.etag) == (theirs.size, &theirs.etag) => found.same += 1,
+                Some(ours) if ours.modified_ms > theirs.modified_ms && is_lost => found.missing.push(key),
                 Some(ours) if ours.modified_ms > theirs.modified_ms => found.newer += 1,
                 Some(ours) => found.different.push(format!(
                     "{key}: {} bytes with ETag {} here, {} bytes with ETag {} there",
                     ours.size, ours.etag, theirs.size, theirs.etag
                 )),
-                None if known.contains_key(&key) => found.newer += 1,
+                None if known.contains_key(&key) && !is_lost => found.newer += 1,
                 None => found.missing.push(key),
             }
         }

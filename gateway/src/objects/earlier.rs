@@ -13,7 +13,7 @@ use crate::blocks::references::{Referred, not_fresh};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{Headers, ObjectData, ObjectDetail, ObjectState, ObjectVersion, Slot};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
@@ -29,22 +29,63 @@ impl Objects {
     ) -> Result<u64, DomainError> {
         let Earlier { key, name, version: theirs } = earlier;
         check_key(key)?;
-        let id = VersionId::kept(Stamp { micros: born, writer: self.rows.env.random_u64() });
-        let (version, referred) = if theirs.is_marker() {
-            (delete_marker(id, theirs.modified_ms), None)
-        } else {
-            let Some(arrival) = origin.open_version(key, name).await? else { return Ok(0) };
-            let headers = self.headers_of((key, Some(name)), origin, &arrival.head, arrival.has_tags).await?;
-            let (data, referred) = self.receive_earlier(bucket, key, id, arrival).await?;
-            let detail = ObjectDetail { headers, checksum: None, parts: Vec::new(), data };
-            (ObjectVersion { id, detail: Some(Box::new(detail)), ..theirs.clone() }, referred)
-        };
+        if theirs.is_marker() {
+            let marker = delete_marker(self.earlier_id(born), theirs.modified_ms);
+            return self.write_earlier(bucket, key, marker, None).await;
+        }
+        let Some(arrival) = origin.open_version(key, name).await? else { return Ok(0) };
+        let headers = self.headers_of((key, Some(name)), origin, &arrival.head, arrival.has_tags).await?;
+        let version = ObjectVersion { id: self.earlier_id(born), ..theirs.clone() };
+        self.keep_earlier(bucket, key, version, headers, arrival).await
+    }
+
+    /// Fetches, as an earlier version, an object of an origin without versions that was overwritten or deleted here before it arrived.
+    /// `born` is as for [`Objects::fetch_earlier`]. Returns its size, or `None` if the origin no longer has it.
+    pub async fn fetch_superseded(
+        &self,
+        bucket: &Arc<Bucket>,
+        key: &str,
+        born: u64,
+        origin: &dyn Origin,
+    ) -> Result<Option<u64>, DomainError> {
+        check_key(key)?;
+        let Some(arrival) = origin.open(key, None).await? else { return Ok(None) };
+        let headers = self.headers_of((key, None), origin, &arrival.head, arrival.has_tags).await?;
+        let version = ObjectVersion { id: self.earlier_id(born), ..arrival.head.version.clone() };
+        self.keep_earlier(bucket, key, version, headers, arrival).await.map(Some)
+    }
+
+    fn earlier_id(&self, born: u64) -> VersionId {
+        VersionId::kept(Stamp { micros: born, writer: self.rows.env.random_u64() })
+    }
+
+    async fn keep_earlier(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: ObjectVersion,
+        headers: Headers,
+        arrival: Arrival,
+    ) -> Result<u64, DomainError> {
+        let (data, referred) = self.receive_earlier(bucket, key, version.id, arrival).await?;
+        let detail = ObjectDetail { headers, checksum: None, parts: Vec::new(), data };
+        let version = ObjectVersion { detail: Some(Box::new(detail)), ..version };
+        self.write_earlier(bucket, key, version, referred).await
+    }
+
+    async fn write_earlier(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: ObjectVersion,
+        referred: Option<Referred>,
+    ) -> Result<u64, DomainError> {
         let rows = |stamp| {
             if referred.as_ref().is_some_and(|referred| !referred.is_fresh(&self.rows.env)) {
                 return Err(not_fresh());
             }
             let (slot, kept) =
-                (id.slot().unwrap_or(Slot::KEPT_NULL), ObjectState::Live(Box::new(version.clone())));
+                (version.id.slot().unwrap_or(Slot::KEPT_NULL), ObjectState::Live(Box::new(version.clone())));
             Ok(vec![kept_row(bucket, key, slot, stamp, kept)])
         };
         self.write_beside(bucket, key, rows).await?;

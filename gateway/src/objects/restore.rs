@@ -5,15 +5,15 @@
 
 use super::Objects;
 use super::types::{
-    CopyObject, ListVersions, Listed, Restore, Restored, VersionEntry, VersionName, VersionStart,
+    CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
 };
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
-use futures::stream::{self, StreamExt as _};
+use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::Lock;
+use hayloft_common::schema::{Headers, Lock, Quotas};
 use std::sync::Arc;
 
 /// An object now, and at the moment in question.
@@ -26,7 +26,23 @@ pub(super) struct Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     PutBack(VersionName),
+    /// The current version has the same bytes, but may have other metadata, tags or ACL. Listings do not show these.
+    PutBackIfHeadersDiffer(VersionName),
     Remove(VersionId),
+}
+
+/// What a restore did to an object, or would do.
+enum Outcome {
+    Restored,
+    Removed,
+    Unchanged,
+}
+
+/// The headers that a restore brings back. A lock belongs to the version on which it was set.
+fn restorable(head: &ObjectHead) -> Headers {
+    let mut headers = head.headers().to_vec();
+    Lock::default().set(&mut headers);
+    headers
 }
 
 impl Key {
@@ -54,8 +70,10 @@ impl Key {
         match then {
             Some(then) => {
                 let (old, new) = (&then.version, &self.now.version);
-                let is_same = (&old.etag, old.size) == (&new.etag, new.size);
-                (!is_same).then_some(Change::PutBack(then.name))
+                if (&old.etag, old.size) != (&new.etag, new.size) {
+                    return Some(Change::PutBack(then.name));
+                }
+                (then.name != self.now.name).then_some(Change::PutBackIfHeadersDiffer(then.name))
             }
             None => (exact && !self.now.version.is_marker()).then_some(Change::Remove(self.now.version.id)),
         }
@@ -72,20 +90,22 @@ impl Objects {
         let start = restore.after.clone().map_or(VersionStart::Beginning, VersionStart::AfterKey);
         let (keys, next) = self.keys_at(bucket, &restore.prefix, start, restore.at_ms).await?;
         let mut restored = Restored { next, ..Restored::default() };
+        // Quotas do not apply: a restore stores no new blocks, and a stolen key must not be able to prevent it by filling the bucket.
+        let mut unlimited = Bucket::clone(bucket);
+        unlimited.row.quotas.value = Quotas::default();
+        let bucket = &Arc::new(unlimited);
         let mut changes = Vec::new();
         for key in keys {
             let Some(change) = key.change(restore.exact) else { continue };
-            match change {
-                Change::PutBack(_) => restored.objects += 1,
-                Change::Remove(_) => restored.removed += 1,
-            }
-            if !restore.dry_run {
-                changes.push(self.change_back(bucket, key.key, change));
-            }
+            changes.push(self.change_back(bucket, key, change, restore.dry_run));
         }
         let mut changes = stream::iter(changes).buffer_unordered(FAN_OUT);
-        while let Some(done) = changes.next().await {
-            done?;
+        while let Some(outcome) = changes.try_next().await? {
+            match outcome {
+                Outcome::Restored => restored.objects += 1,
+                Outcome::Removed => restored.removed += 1,
+                Outcome::Unchanged => {}
+            }
         }
         Ok(restored)
     }
@@ -132,24 +152,51 @@ impl Objects {
     async fn change_back(
         &self,
         bucket: &Arc<Bucket>,
-        key: String,
+        Key { key, now, .. }: Key,
         change: Change,
-    ) -> Result<(), DomainError> {
+        dry_run: bool,
+    ) -> Result<Outcome, DomainError> {
         let name = match change {
+            Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
                 let keeps = self.control.keeps(bucket.id()).await?;
-                return self.mark_deleted(bucket, &key, None, keeps, Some(version)).await.map(drop);
+                self.mark_deleted(bucket, &key, None, keeps, Some(version)).await?;
+                return Ok(Outcome::Removed);
             }
-            Change::PutBack(name) => name,
+            Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),
+            Change::PutBack(name) | Change::PutBackIfHeadersDiffer(name) => name,
         };
-        let source = match self.head_version(bucket, &key, Some(name), None).await {
-            // Deleted for good since it was listed.
-            Err(DomainError::NoSuchVersion { .. }) => return Ok(()),
-            source => source?,
+        let Some(source) = self.listed_version(bucket, &key, name).await? else {
+            return Ok(Outcome::Unchanged);
         };
-        let mut headers = source.headers().to_vec();
-        Lock::default().set(&mut headers);
-        let bucket = bucket.clone();
-        self.copy(&source, CopyObject { bucket, key, headers: Some(headers), checksum: None }).await.map(drop)
+        let headers = restorable(&source);
+        if matches!(change, Change::PutBackIfHeadersDiffer(_))
+            && let Some(current) = self.listed_version(bucket, &key, now.name).await?
+        {
+            let (mut old, mut new) = (headers.clone(), restorable(&current));
+            old.sort();
+            new.sort();
+            if old == new {
+                return Ok(Outcome::Unchanged);
+            }
+        }
+        if !dry_run {
+            let bucket = bucket.clone();
+            self.copy(&source, CopyObject { bucket, key, headers: Some(headers), checksum: None }).await?;
+        }
+        Ok(Outcome::Restored)
+    }
+
+    /// `None`: the version was deleted permanently after it was listed.
+    async fn listed_version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+    ) -> Result<Option<ObjectHead>, DomainError> {
+        match self.head_version(bucket, key, Some(name), None).await {
+            Err(DomainError::NoSuchVersion { .. }) => Ok(None),
+            head => head.map(Some),
+        }
     }
 }

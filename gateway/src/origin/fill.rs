@@ -145,10 +145,18 @@ impl Round<'_> {
             let entries: Vec<ObjectEntry> = entries.collect();
             let Some(last) = entries.last().map(|entry| entry.key.clone()) else { break };
             let here = known(self.gateway, &self.bucket, &after, &last).await?;
-            let missing = entries
-                .into_iter()
-                .filter(|entry| !here.contains_key(&entry.key) && self.is_mine(&all, &entry.key));
-            found += self.fetch(missing.map(|entry| entry.key).collect()).await;
+            let mine: Vec<ObjectEntry> =
+                entries.into_iter().filter(|entry| self.is_mine(&all, &entry.key)).collect();
+            let missing = mine.iter().filter(|entry| !here.contains_key(&entry.key));
+            let missing: Vec<String> = missing.map(|entry| entry.key.clone()).collect();
+            let is_stale = !missing.is_empty();
+            found += self.fetch(missing).await;
+            if self.gateway.control.keeps(self.bucket.id()).await? == Keeps::Versions {
+                // A client's write may have won against one of those fetches.
+                let here =
+                    if is_stale { known(self.gateway, &self.bucket, &after, &last).await? } else { here };
+                found += self.fetch_superseded(mine, &here).await?;
+            }
             after = last;
             if self.env.now().saturating_sub(self.told) >= SIGN_OF_LIFE {
                 let now = self.tell().await?;
@@ -174,6 +182,48 @@ impl Round<'_> {
     fn is_mine(&self, all: &[u16], key: &str) -> bool {
         let place = all.iter().position(|one| *one == self.me).unwrap_or_default() as u64;
         u64::from(Hash::of(key.as_bytes()).as_bytes()[0]) % (all.len() as u64).max(1) == place
+    }
+
+    /// Keeps, as earlier versions, the objects that clients overwrote or deleted here before they arrived: a versioned bucket promises
+    /// that both can be undone. Returns for how many there was something to do.
+    async fn fetch_superseded(
+        &mut self,
+        entries: Vec<ObjectEntry>,
+        here: &BTreeMap<String, Vec<Seen>>,
+    ) -> Result<u64, DomainError> {
+        let is_among = |versions: &[Seen], version: &ObjectVersion| {
+            let wanted = Seen::of(version);
+            versions.iter().any(|seen| seen.is(&wanted))
+        };
+        let mut superseded = Vec::new();
+        for ObjectEntry { key, version, .. } in entries {
+            if let Some(versions) = here.get(&key).filter(|versions| !is_among(versions, &version)) {
+                superseded.push((key, versions));
+            }
+        }
+        // From an origin with versions, `fetch_earlier` brings them.
+        if superseded.is_empty() || self.from.keeps_versions().await? {
+            return Ok(0);
+        }
+        let (gateway, bucket, from) = (self.gateway, self.bucket.clone(), self.from.clone());
+        let mut fetches = Vec::new();
+        for (key, versions) in superseded {
+            let (bucket, from) = (&bucket, &*from);
+            fetches.push(async move {
+                let fetch = async {
+                    // Some stores list another date or ETag than they send with the object, and it is stored with the latter.
+                    let head = from.head(&key).await?.filter(|head| !is_among(versions, &head.version));
+                    let Some(head) = head else { return Ok(None) };
+                    // Behind all versions here, even if the origin's clock is ahead.
+                    let before = versions.iter().map(|seen| seen.born.saturating_sub(1));
+                    let born = before.fold(head.version.modified_ms.saturating_mul(1000), u64::min);
+                    gateway.objects.fetch_superseded(bucket, &key, born, from).await
+                };
+                let done = fetch.await;
+                (key, done)
+            });
+        }
+        Ok(self.count(stream::iter(fetches).buffer_unordered(AT_ONCE)).await)
     }
 
     /// Brings over what was before the objects, where both sides keep versions. How many there was something to do for.
@@ -268,12 +318,19 @@ pub(crate) struct Seen {
     etag: String,
     size: u64,
     modified_secs: u64,
+    /// Its place among the versions of its key, in microseconds.
+    born: u64,
 }
 
 impl Seen {
     fn of(version: &ObjectVersion) -> Self {
         let ObjectVersion { etag, size, modified_ms, .. } = version;
-        Self { etag: etag.clone(), size: *size, modified_secs: modified_ms / 1000 }
+        let born = version.id.born().map_or(modified_ms.saturating_mul(1000), |stamp| stamp.micros);
+        Self { etag: etag.clone(), size: *size, modified_secs: modified_ms / 1000, born }
+    }
+
+    pub(crate) fn has_content_of(&self, version: &ObjectVersion) -> bool {
+        (&self.etag, self.size) == (&version.etag, version.size)
     }
 
     /// Dates may be cut or rounded to the second, where they stand in a header.
