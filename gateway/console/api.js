@@ -84,7 +84,15 @@ export function act(endpoint, body, query) {
  * @param {Record<string, string>} [query]
  */
 export function place(bucket, key, query) {
-  const path = key.split("/").map(encodeURIComponent).join("/");
+  /** @param {string} segment */
+  const isDots = (segment) => segment === "." || segment === "..";
+  if (isDots(bucket)) throw new Refused(400, "InvalidBucketName", `${bucket} is not a bucket name.`);
+  const segments = key.split("/");
+  // Browsers resolve dot segments in a path, even percent-encoded ones, which would address another object or bucket.
+  if (segments.some(isDots)) {
+    return `s3-key/${encodeURIComponent(bucket)}?key=${encodeURIComponent(key)}${query ? `&${new URLSearchParams(query)}` : ""}`;
+  }
+  const path = segments.map(encodeURIComponent).join("/");
   return `s3/${encodeURIComponent(bucket)}/${path}${query ? `?${new URLSearchParams(query)}` : ""}`;
 }
 

@@ -100,8 +100,8 @@ function signIn() {
 }
 
 async function signOut() {
-  await ask("session", "DELETE");
-  await start();
+  // The cookie is gone even if the gateway could not revoke the session.
+  await ask("session", "DELETE").finally(start);
 }
 
 /** Shows the page that the address names. */

@@ -36,7 +36,7 @@ async function preview(bucket, key, kind) {
  */
 async function details(bucket, key, changed) {
   const head = await s3("HEAD", at(bucket, key));
-  const kind = head.headers.get("content-type") ?? "";
+  const kind = head.headers.get("x-hayloft-content-type") ?? head.headers.get("content-type") ?? "";
   const named = [...head.headers].filter(([name]) => name.startsWith("x-amz-meta-"));
   const length = Number(head.headers.get("content-length"));
   const shown = length > 0 ? await preview(bucket, key, kind).catch(() => null) : null;

@@ -210,6 +210,25 @@ def test_a_page_that_somebody_stored_cannot_act(home: Cluster, operator: Browser
     home.client().delete_object(Bucket="dev", Key="evil")
 
 
+@pytest.mark.parametrize("key", ["../dev/victim", "..", "a/./b +&%2e"])
+def test_a_key_with_dot_segments_addresses_only_itself(home: Cluster, operator: BrowserContext, key: str) -> None:
+    s3, bucket = home.client(), f"dots-{len(key)}"
+    s3.create_bucket(Bucket=bucket)
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    s3.put_object(Bucket="dev", Key="victim", Body=b"untouched")
+    for body in (b"first", b"second"):
+        s3.put_object(Bucket=bucket, Key=key, Body=body, ContentType="text/plain")
+    folder, slash, name = key.rpartition("/")
+    page = opened(home, operator, f"objects/{bucket}/{urllib.parse.quote(folder + slash)}")
+    page.get_by_role("button", name=name, exact=True).click()
+    expect(page.get_by_role("dialog").get_by_text("second")).to_be_visible()
+    page.get_by_role("button", name="Bring back").click()
+    expect(page.get_by_text("is what it was")).to_be_visible()
+    assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"first"
+    assert s3.get_object(Bucket="dev", Key="victim")["Body"].read() == b"untouched"
+    page.close()
+
+
 def test_other_pages_cannot_act_for_the_user(home: Cluster, operator: BrowserContext) -> None:
     cookie = "; ".join(f"{c['name']}={c['value']}" for c in operator.cookies())
     request = urllib.request.Request(f"{url(home)}api/CreateKey", b"{}", {"Cookie": cookie})

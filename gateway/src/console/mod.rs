@@ -9,6 +9,7 @@
 mod answer;
 mod archive;
 mod attempts;
+mod content;
 mod pages;
 mod session;
 mod sign_on;
@@ -23,7 +24,7 @@ use crate::http::body::RequestBody;
 use crate::http::observe::{Endpoint, Traffic};
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
-use crate::http::{date, vhost};
+use crate::http::{date, percent, vhost};
 use crate::s3::{S3Api, S3Config};
 use answer::{Answer, Denied, answer};
 use attempts::Attempts;
@@ -34,14 +35,15 @@ use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, KeyRow};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use session::{Sessions, Subject};
+use session::{Seal, Sessions, Subject};
 use sign_on::SignOn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Sent by the pages with everything that changes something. Pages of other origins can't.
 const MARK: HeaderName = HeaderName::from_static("x-hayloft-console");
@@ -49,6 +51,10 @@ const MARK: HeaderName = HeaderName::from_static("x-hayloft-console");
 const MAX_BODY: usize = 64 << 10;
 /// The ports beside which the console may stand keep their paths.
 const OF_ADMIN: [&str; 3] = ["/health", "/metrics", "/check"];
+/// How long a page about the cluster waits for the record of sign-outs.
+const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
+/// `/s3-key/BUCKET?key=KEY` is `/s3/BUCKET/KEY` for keys with `.` or `..` segments, which browsers and proxies resolve in a path.
+const KEY_IN_QUERY: &str = "/s3-key/";
 
 /// What a console is made of.
 pub struct Setup<'a> {
@@ -166,18 +172,17 @@ impl Console {
         }
         match (request.method(), path.as_str()) {
             (&Method::POST, "/session") => return self.sign_in(request, info).await,
-            (&Method::DELETE, "/session") => {
-                let mut response = answer(StatusCode::OK, &json!({}));
-                response.headers_mut().insert(header::SET_COOKIE, session::forget());
-                return Ok(response);
-            }
+            (&Method::DELETE, "/session") => return self.sign_out(request.headers()).await,
             (&Method::GET, "/sign-in") => {
                 return self.sign_on()?.begin(&request.into_parts().0, info.tls).await;
             }
             (&Method::GET, "/signed-in") => return self.signed_on(&request.into_parts().0, info).await,
             _ => {}
         }
-        let user = self.user(request.headers()).await?;
+        let user = match self.user(request.headers()).await? {
+            Some((user, seal)) if !self.is_signed_out(&seal, &path, reads).await? => Some(user),
+            _ => None,
+        };
         if path == "/session" {
             let (parts, _) = request.into_parts();
             return Ok(answer(StatusCode::OK, &self.describe(user.as_ref(), &parts, info)));
@@ -195,7 +200,7 @@ impl Console {
             return Ok(self.admin.answer_to(holder, &format!("/v2/{name}"), request).await);
         }
         let caller = caller(&user)?;
-        if path.starts_with("/s3/") {
+        if path.starts_with("/s3/") || path.starts_with(KEY_IN_QUERY) {
             return self.store(caller, request, info).await;
         }
         match (request.method(), path.as_str()) {
@@ -253,9 +258,55 @@ impl Console {
             return Err(Denied::new(StatusCode::FORBIDDEN, wrong));
         };
         let mut response = answer(StatusCode::OK, &json!({}));
-        let cookie = self.sessions.cookie(subject, &proof, self.now_secs(), info.tls);
-        response.headers_mut().insert(header::SET_COOKIE, cookie);
+        response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &proof, info));
         Ok(response)
+    }
+
+    fn new_session(&self, subject: Subject, proof: &str, info: &RequestInfo) -> HeaderValue {
+        self.sessions.cookie(subject, proof, self.env.random_u64(), self.now_secs(), info.tls)
+    }
+
+    /// Removes the cookie from the browser, and makes its copies useless.
+    async fn sign_out(&self, headers: &HeaderMap) -> Result<Answer, Denied> {
+        let revoke = async {
+            if let Some((_, seal)) = self.user(headers).await? {
+                self.gateway.control.sign_out(&seal.subject.id(), seal.nonce, seal.until_secs).await?;
+            }
+            Ok::<_, Denied>(())
+        };
+        let mut response = match revoke.await {
+            Ok(()) => answer(StatusCode::OK, &json!({})),
+            Err(Denied { status, message }) => {
+                let message =
+                    format!("this browser is signed out, but the session was not revoked: {message}");
+                answer(status, &json!({ "message": message }))
+            }
+        };
+        response.headers_mut().insert(header::SET_COOKIE, session::forget());
+        Ok(response)
+    }
+
+    /// Whether a session was ended by signing out. If the record cannot be read, only cluster management stays available: operators
+    /// need it precisely when there is no quorum, or no layout yet.
+    async fn is_signed_out(&self, seal: &Seal, path: &str, reads: bool) -> Result<bool, Denied> {
+        let user = seal.subject.id();
+        let lookup = self.gateway.control.is_signed_out(&user, seal.nonce, seal.until_secs);
+        if !is_cluster_management(path) {
+            return Ok(lookup.await?);
+        }
+        let found =
+            if reads { tokio::time::timeout(SIGN_OUT_TIMEOUT, lookup).await } else { Ok(lookup.await) };
+        let reason = match found {
+            Ok(Ok(is_signed_out)) => return Ok(is_signed_out),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(
+            path,
+            reason,
+            "sign-outs cannot be read; the session is accepted for cluster management"
+        );
+        Ok(false)
     }
 
     fn sign_on(&self) -> Result<&SignOn, Denied> {
@@ -283,12 +334,11 @@ impl Console {
             })?;
             (Subject::Key(key.id.0.clone()), key.secret.clone())
         };
-        let cookie = self.sessions.cookie(subject, &proof, self.now_secs(), info.tls);
-        Ok(sign_on::back(cookie))
+        Ok(sign_on::back(self.new_session(subject, &proof, info)))
     }
 
-    /// Whom the cookie names, if it holds.
-    async fn user(&self, headers: &HeaderMap) -> Result<Option<User>, Denied> {
+    /// The user and the session of a valid cookie. The session may have been signed out.
+    async fn user(&self, headers: &HeaderMap) -> Result<Option<(User, Seal)>, Denied> {
         let Some(claimed) = session::find(headers).and_then(session::Claimed::parse) else { return Ok(None) };
         let (user, proof) = match &claimed.seal.subject {
             Subject::Master => match &self.admin.access.load().admin_token {
@@ -315,7 +365,7 @@ impl Console {
                 None => return Ok(None),
             },
         };
-        Ok(self.sessions.holds(&claimed, &proof, self.now_secs()).then_some(user))
+        Ok(self.sessions.holds(&claimed, &proof, self.now_secs()).then_some((user, claimed.seal)))
     }
 
     /// The S3 port as the browser's machine would call it.
@@ -360,15 +410,14 @@ impl Console {
         info: &RequestInfo,
     ) -> Result<Answer, Denied> {
         let (mut parts, body) = request.into_parts();
-        let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
-        let target = target.strip_prefix("/s3").unwrap_or(target).to_owned();
-        parts.uri = target.parse().map_err(|_| Denied::bad("the address is not well-formed"))?;
+        let target = s3_target(&parts.uri).and_then(|target| target.parse().ok());
+        parts.uri = target.ok_or_else(|| Denied::bad("the address is not well-formed"))?;
         for name in [header::COOKIE, header::AUTHORIZATION, MARK, header::ORIGIN] {
             parts.headers.remove(name);
         }
         parts.extensions.insert(Known(caller));
         let mut response = self.s3.handle(Request::from_parts(parts, body), info.clone()).await;
-        confine(response.headers_mut());
+        content::confine(response.headers_mut());
         Ok(response)
     }
 
@@ -439,26 +488,23 @@ fn is_own(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
     }
 }
 
-/// Makes sure that what somebody has stored can't act in the user's name.
-fn confine(headers: &mut HeaderMap) {
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let is_shown = ["image/", "video/", "audio/"].iter().any(|start| kind.starts_with(start))
-        || ["application/pdf", "text/plain"].contains(&kind.as_str());
-    // Browsers show no PDF in a sandbox; its own scripts don't run in this origin.
-    let policy = if kind == "application/pdf" {
-        "default-src 'none'; object-src 'self'"
-    } else {
-        "default-src 'none'; style-src 'unsafe-inline'; sandbox"
+/// Whether a path concerns nodes and the layout, and no keys, tokens, buckets or objects.
+fn is_cluster_management(path: &str) -> bool {
+    let Some(endpoint) = path.strip_prefix("/api/") else { return ["/session", "/traffic"].contains(&path) };
+    ["Cluster", "Node", "Worker"].iter().any(|word| endpoint.contains(word))
+        || ["ListEvents", "ListBlockErrors"].contains(&endpoint)
+}
+
+/// The S3 path and query that a request to the console stands for.
+fn s3_target(uri: &Uri) -> Option<String> {
+    let Some(bucket) = uri.path().strip_prefix(KEY_IN_QUERY) else {
+        return uri.path_and_query()?.as_str().strip_prefix("/s3").map(str::to_owned);
     };
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    let is_download = headers
-        .get(header::CONTENT_DISPOSITION)
-        .is_some_and(|how| how.as_bytes().to_ascii_lowercase().starts_with(b"attachment"));
-    if !is_shown && !is_download {
-        headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    }
+    let query = uri.query()?;
+    let (key, rest) = query.split_once('&').unwrap_or((query, ""));
+    let key = percent::encode(Query::parse(key).ok()?.get("key")?, false);
+    let separator = if rest.is_empty() { "" } else { "?" };
+    (!key.is_empty() && !bucket.is_empty()).then(|| format!("/{bucket}/{key}{separator}{rest}"))
 }
 
 impl Handler for Console {
@@ -503,31 +549,5 @@ impl Handler for BesideAdmin {
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Answer {
         self.admin.refuse(request, info, why)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_stored_cannot_act() {
-        for (kind, how, expected) in [
-            ("text/html", None, Some("attachment")),
-            ("Image/PNG", None, None),
-            ("image/svg+xml; charset=utf-8", None, None),
-            ("application/pdf", Some("attachment; filename=a"), Some("attachment; filename=a")),
-            ("application/xhtml+xml", Some("inline"), Some("attachment")),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-            headers.extend(how.map(|how| (header::CONTENT_DISPOSITION, HeaderValue::from_static(how))));
-            confine(&mut headers);
-            let found = headers.get(header::CONTENT_DISPOSITION).map(|how| how.to_str().unwrap());
-            assert_eq!(found, expected, "{kind}");
-            assert!(
-                headers[header::CONTENT_SECURITY_POLICY].to_str().unwrap().contains("default-src 'none'")
-            );
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Who sits before a browser, told by a cookie that any gateway of the cluster can check and none has to remember.
+//! Console sessions: a signed cookie that any gateway of the cluster can check. Only sign-outs are stored.
 //!
 //! Its code is made of the cluster's secret and of what the user proved himself with: when that changes, the cookie is void.
 
@@ -26,10 +26,25 @@ pub(super) enum Subject {
     Person(String),
 }
 
+impl Subject {
+    /// A name that no other subject has.
+    pub(super) fn id(&self) -> String {
+        match self {
+            Self::Master => "master".to_owned(),
+            Self::Token(id) => format!("token {id}"),
+            Self::Key(id) => format!("key {id}"),
+            Self::Person(name) => format!("person {name}"),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Seal {
     pub(super) subject: Subject,
-    until_secs: u64,
+    pub(super) until_secs: u64,
+    /// Tells apart sessions that began in the same second. Cookies of release 0.2 have none.
+    #[serde(default)]
+    pub(super) nonce: u64,
 }
 
 /// A cookie that was not checked yet.
@@ -62,8 +77,15 @@ impl Sessions {
     }
 
     /// `Set-Cookie` for somebody who has proved himself with `proof`.
-    pub(super) fn cookie(&self, subject: Subject, proof: &str, now_secs: u64, tls: bool) -> HeaderValue {
-        let seal = Seal { subject, until_secs: now_secs + LASTS_SECS };
+    pub(super) fn cookie(
+        &self,
+        subject: Subject,
+        proof: &str,
+        nonce: u64,
+        now_secs: u64,
+        tls: bool,
+    ) -> HeaderValue {
+        let seal = Seal { subject, until_secs: now_secs + LASTS_SECS, nonce };
         let text = BASE64.encode(serde_json::to_vec(&seal).unwrap_or_default());
         let code = self.0.first().map(|secret| Self::code(secret, &text, proof)).unwrap_or_default();
         let secure = if tls { "; Secure" } else { "" };
@@ -102,7 +124,7 @@ mod tests {
     #[test]
     fn a_cookie_holds_for_its_time_its_secret_and_its_cluster() {
         let sessions = Sessions::new(&RpcSecret::new([1; 32]));
-        let set = sessions.cookie(Subject::Key("GK1".into()), "secret", 100, true);
+        let set = sessions.cookie(Subject::Key("GK1".into()), "secret", 7, 100, true);
         let set = set.to_str().unwrap().to_owned();
         assert!(set.ends_with("; Secure") && set.contains("HttpOnly; SameSite=Strict"));
         let mut headers = HeaderMap::new();
@@ -114,8 +136,9 @@ mod tests {
         assert!(!sessions.holds(&claimed, "another", 200), "the key was replaced");
         assert!(!sessions.holds(&claimed, "secret", 200 + LASTS_SECS));
         assert!(!Sessions::new(&RpcSecret::new([2; 32])).holds(&claimed, "secret", 200));
-        let forged = BASE64
-            .encode(serde_json::to_vec(&Seal { subject: Subject::Master, until_secs: 900_000 }).unwrap());
+        let forged = BASE64.encode(
+            serde_json::to_vec(&Seal { subject: Subject::Master, until_secs: 900_000, nonce: 7 }).unwrap(),
+        );
         let forged = format!("{forged}.{}", claimed.code);
         assert!(!sessions.holds(&Claimed::parse(&forged).unwrap(), "secret", 200));
         assert!(Claimed::parse("").is_none() && Claimed::parse("e30.x").is_none());

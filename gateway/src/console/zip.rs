@@ -60,6 +60,25 @@ impl Record {
     }
 }
 
+/// A name that stays inside the directory into which the archive is extracted, on any system. What could lead out of it is
+/// percent-encoded: segments of dots (Windows ignores trailing spaces), backslashes, a drive letter's colon and control characters.
+fn entry_name(key: &str) -> String {
+    let mut name = String::with_capacity(key.len());
+    for segment in key.trim_start_matches('/').split_inclusive('/') {
+        let is_dots = segment.chars().all(|c| matches!(c, '.' | ' ' | '/'));
+        for c in segment.chars() {
+            let is_drive = c == ':' && name.len() == 1;
+            if (is_dots && c == '.') || is_drive || c == '\\' || c.is_ascii_control() {
+                name.push('%');
+                name.push_str(&hex::encode_upper([c as u8]));
+            } else {
+                name.push(c);
+            }
+        }
+    }
+    if name.is_empty() { "%2F".to_owned() } else { name }
+}
+
 fn moment(modified_ms: u64) -> (u16, u16) {
     let at = i64::try_from(modified_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let at = at.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::UTC).datetime();
@@ -83,7 +102,7 @@ impl Zip {
 
     /// What stands before a file of about that size.
     pub(super) fn begin(&mut self, name: &str, size: u64, modified_ms: u64) -> Vec<u8> {
-        let mut name = name.as_bytes().to_vec();
+        let mut name = entry_name(name).into_bytes();
         name.truncate(usize::from(u16::MAX));
         let (large, moment) = (size >= LARGE, moment(modified_ms));
         let sizes = if large { u32::MAX } else { 0 };

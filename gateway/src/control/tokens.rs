@@ -1,11 +1,25 @@
 //! Tokens of the admin interface: kept as access keys are, but with a hash of their secret.
+//!
+//! The same table records console sign-outs, as rows that are deleted from the start. Release 0.2 stores and replicates such rows,
+//! and never takes one for a token.
 
 use super::Control;
 use crate::error::DomainError;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{AdminTokenRow, Row as _, TableId, control_partition_key};
+use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
+
+/// Rows for the sign-outs of one user, which bounds what signing in and out in a loop can store. A sign-out also ends the user's older
+/// sessions that share its row.
+const SIGN_OUT_SLOTS: u64 = 4096;
+
+/// The id of the row that records the sign-out of a session.
+fn sign_out_id(user: &str, nonce: u64) -> String {
+    let hash = Hash::of(format!("sign-out {} {user}", nonce % SIGN_OUT_SLOTS).as_bytes());
+    hex::encode(&hash.as_bytes()[..12])
+}
 
 /// Changes to a token; `None` leaves a field as it is.
 #[derive(Clone, Debug, Default)]
@@ -96,5 +110,35 @@ impl Control {
 
     pub async fn delete_admin_token(&self, row: &AdminTokenRow) -> Result<(), DomainError> {
         self.write_admin_token(&AdminTokenRow { deleted: true, ..row.clone() }).await
+    }
+
+    /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
+    pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<(), DomainError> {
+        if let Some(node) = self.rows.store.older_than(TableId::AdminToken.since()) {
+            return Err(DomainError::OldNode { node });
+        }
+        // Stamped with the session's end, so that merging keeps the latest end whatever the order of the writes.
+        let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
+        let row = AdminTokenRow {
+            id: sign_out_id(user, nonce),
+            secret: Hash::of(&[]),
+            created_ms: 0,
+            deleted: true,
+            name: Lww::new(stamp, String::new()),
+            expires_ms: Lww::new(stamp, Some(until_secs.saturating_mul(1000))),
+            scope: Lww::new(stamp, Vec::new()),
+        };
+        self.write_admin_token(&row).await
+    }
+
+    /// Whether [`Control::sign_out`] has ended that session. 1 R, not cached, so that a sign-out takes effect at once.
+    pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<bool, DomainError> {
+        if self.rows.store.older_than(TableId::AdminToken.since()).is_some() {
+            return Ok(false);
+        }
+        let id = sign_out_id(user, nonce).into_bytes();
+        let row: Option<AdminTokenRow> =
+            self.rows.read(control_partition_key(TableId::AdminToken), id).await?;
+        Ok(row.is_some_and(|row| row.expires_ms.value >= Some(until_secs.saturating_mul(1000))))
     }
 }

@@ -1,0 +1,72 @@
+//! Serves stored objects from the console's origin without letting them act as the signed-in user.
+//!
+//! Whoever uploads an object chooses its `Content-Type` and `Content-Disposition`, and browsers parse these headers in surprising
+//! ways: of `application/pdf;,text/html` they take the last type. So the stored type only selects one from a fixed list.
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+
+/// The stored type, for the object's details.
+const STORED_TYPE: HeaderName = HeaderName::from_static("x-hayloft-content-type");
+const PDF: &str = "application/pdf";
+const TEXT: &str = "text/plain";
+const INLINE_TYPES: &[&str] = &[
+    PDF,
+    TEXT,
+    "audio/aac",
+    "audio/flac",
+    "audio/mp4",
+    "audio/mpeg",
+    "audio/ogg",
+    "audio/wav",
+    "audio/webm",
+    "audio/x-wav",
+    "image/avif",
+    "image/bmp",
+    "image/gif",
+    "image/jpeg",
+    "image/png",
+    "image/svg+xml",
+    "image/webp",
+    "video/mp4",
+    "video/ogg",
+    "video/quicktime",
+    "video/webm",
+];
+/// Downloads that keep their type, because S3's own responses have it.
+const DATA_TYPES: &[&str] = &["application/json", "application/xml"];
+const SANDBOX_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; sandbox";
+/// Browsers show no PDF in a sandbox. A PDF's own scripts do not run in this origin.
+const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; form-action 'none'; base-uri 'none'";
+
+/// A header's value up to its parameters, in lower case.
+fn essence(value: Option<&HeaderValue>) -> String {
+    let text = value.map(|value| String::from_utf8_lossy(value.as_bytes())).unwrap_or_default();
+    text.split(';').next().unwrap_or_default().trim_matches([' ', '\t']).to_ascii_lowercase()
+}
+
+/// `text/plain` with the stored character set, if that is a plain name.
+fn text_type(stored: &HeaderValue) -> Option<HeaderValue> {
+    let stored = stored.to_str().ok()?.to_ascii_lowercase();
+    let charset = stored.split(';').find_map(|part| part.trim().strip_prefix("charset="))?.trim_matches('"');
+    let is_name = charset.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    HeaderValue::from_str(&format!("{TEXT}; charset={charset}")).ok().filter(|_| is_name)
+}
+
+/// Makes a response an inline preview in a sandbox, or a download.
+pub(super) fn confine(headers: &mut HeaderMap) {
+    let stored = headers.remove(header::CONTENT_TYPE);
+    let claimed = essence(stored.as_ref());
+    let known = INLINE_TYPES.iter().chain(DATA_TYPES).find(|known| **known == claimed);
+    let served = known.copied().unwrap_or("application/octet-stream");
+    if let Some(stored) = stored {
+        let text = text_type(&stored).filter(|_| served == TEXT);
+        headers.insert(header::CONTENT_TYPE, text.unwrap_or(HeaderValue::from_static(served)));
+        headers.insert(STORED_TYPE, stored);
+    }
+    let policy = if served == PDF { PDF_POLICY } else { SANDBOX_POLICY };
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(policy));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    if !INLINE_TYPES.contains(&served) && essence(headers.get(header::CONTENT_DISPOSITION)) != "attachment" {
+        headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    }
+}
