@@ -142,8 +142,10 @@ impl Rules {
         !(self.block.block_public_policy && policy.is_public())
     }
 
-    pub fn has_public_policy(&self) -> Option<bool> {
-        self.policy.as_ref().map(Policy::is_public)
+    /// Whether the bucket's policy, or an ACL that is in effect, grants access to the public.
+    pub fn is_public(&self) -> bool {
+        let acl_applies = !self.without_acls && !self.block.ignore_public_acls;
+        self.policy.as_ref().is_some_and(Policy::is_public) || acl_applies && self.acl.is_public()
     }
 }
 

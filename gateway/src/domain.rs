@@ -9,6 +9,8 @@
 //! - Memory for block data is claimed before it is filled, and given back when the last user of the bytes is done.
 
 pub use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
+pub use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
+pub(crate) use crate::blocks::digest::{combines, digest};
 pub use crate::control::Control;
 pub(crate) use crate::control::known::TRANSITION_MINIMUM;
 pub use crate::control::tokens::TokenChange;
@@ -26,7 +28,7 @@ pub use crate::objects::origin::{Arrival, Earlier, Origin, Origins};
 pub use crate::objects::parts::USUAL_CHECKSUM;
 pub use crate::objects::purge::PurgedVersion;
 pub use crate::objects::types::*;
-pub use crate::rows::precondition::{Condition, Precondition};
+pub use crate::rows::precondition::{Compound, Condition, Etags, Precondition};
 
 use crate::blocks::Blocks;
 use crate::blocks::budget::{Claim, Memory};

@@ -2,8 +2,8 @@
 //! in one function. Nothing here knows HTTP.
 
 use crate::blocks::body::BodyError;
+use crate::blocks::checksum::ChecksumAlgorithm;
 use crate::control::types::Right;
-use hayloft_common::schema::ChecksumAlgorithm;
 
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -62,6 +62,11 @@ pub enum DomainError {
     BadDigest,
     #[error("the body's {algorithm:?} is {found}, not {expected}")]
     BadChecksum { algorithm: ChecksumAlgorithm, expected: String, found: String },
+    #[error(
+        "the {name} checksum of the object cannot be verified because its parts have no {name} checksums; name the algorithm in CreateMultipartUpload",
+        name = .algorithm.name()
+    )]
+    UnverifiableChecksum { algorithm: ChecksumAlgorithm },
     #[error("the upload wants {wanted:?} checksums")]
     ChecksumMismatch { wanted: Option<ChecksumAlgorithm> },
     #[error("the trailer that was announced with the checksum did not come")]

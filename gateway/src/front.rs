@@ -332,6 +332,10 @@ impl Facts for RequestFacts<'_> {
             Fact::Delimiter => parameter("delimiter"),
             Fact::MaxKeys => parameter("max-keys"),
             Fact::VersionId => parameter("versionId"),
+            // Policies require this key to forbid overwrites, and only `*` prevents them: a list of ETags must not count.
+            Fact::Header(name @ "if-none-match") => {
+                header(name).into_iter().filter(|value| value == "*").collect()
+            }
             Fact::Header(name) => header(name),
             Fact::RequestObjectTag(key) => of_key(&self.request_tags(), key),
             Fact::ObjectCreationOperation => {

@@ -1,10 +1,10 @@
 //! Multipart uploads: parts replaced, named wrongly, copied; completes repeated and raced.
 use crate::domain_support::*;
 use crate::replicas::Replicas;
-use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind};
+use hayloft_common::schema::ChecksumKind;
 use hayloft_gateway::domain::{
-    BodyChecks, Bucket, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart, PartDone, PutDone,
-    UploadRef,
+    BodyChecks, Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart,
+    PartDone, PutDone, UploadRef,
 };
 use hayloft_gateway::limits::DomainConfig;
 use std::sync::Arc;

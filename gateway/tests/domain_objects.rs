@@ -4,8 +4,10 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use crate::waiting::until;
 use futures::StreamExt as _;
-use hayloft_common::schema::{ChecksumAlgorithm, ObjectData};
-use hayloft_gateway::domain::{BodyError, BodyFault, ChecksumRequest, CopyObject, DomainError, Expected};
+use hayloft_common::schema::ObjectData;
+use hayloft_gateway::domain::{
+    BodyError, BodyFault, ChecksumAlgorithm, ChecksumRequest, CopyObject, DomainError, Expected,
+};
 use hayloft_gateway::limits::DomainConfig;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

@@ -16,7 +16,7 @@ async fn put(world: &World, condition: (&str, &str), body: &[u8]) -> Answer {
 }
 
 #[tokio::test]
-async fn puts_answer_200_412_404_and_501() {
+async fn puts_answer_200_412_and_404() {
     let world = with_bucket().await;
     put(&world, ("if-match", "\"x\""), b"a").await.expect_error(404, "NoSuchKey");
     put(&world, ("if-match", "*"), b"a").await.expect_error(404, "NoSuchKey");
@@ -28,9 +28,8 @@ async fn puts_answer_200_412_404_and_501() {
     put(&world, ("if-match", &first), b"b").await.expect(200);
     put(&world, ("if-match", first.trim_matches('"')), b"c").await.expect_error(412, "PreconditionFailed");
     put(&world, ("if-match", "*"), b"c").await.expect(200);
-    for (name, value) in [("if-none-match", first.as_str()), ("if-match", "\"a\",\"b\"")] {
-        put(&world, (name, value), b"d").await.expect_error(501, "NotImplemented");
-    }
+    put(&world, ("if-match", "\"a\",\"b\""), b"d").await.expect_error(412, "PreconditionFailed");
+    put(&world, ("if-none-match", &first), b"c").await.expect(200);
     assert_eq!(world.client.send(ask("GET", "/bucket/k")).await.expect(200).text(), "c");
 }
 
@@ -67,10 +66,10 @@ async fn copies_deletes_and_completes_take_conditions() {
     delete(made.clone()).await.expect(204);
     delete(made).await.expect_error(404, "NoSuchKey");
     delete("*".into()).await.expect_error(404, "NoSuchKey");
-    for (name, value) in [("x-amz-if-match-size", "4"), ("x-amz-if-match-last-modified-time", "x")] {
-        let ask = ask("DELETE", "/bucket/from").header(name, value);
-        c.send(ask).await.expect_error(501, "NotImplemented");
-    }
+    let delete_if =
+        |name: &'static str, value: &'static str| c.send(ask("DELETE", "/bucket/from").header(name, value));
+    delete_if("x-amz-if-match-size", "5").await.expect_error(412, "PreconditionFailed");
+    delete_if("x-amz-if-match-last-modified-time", "x").await.expect_error(400, "InvalidArgument");
     c.send(ask("GET", "/bucket/from")).await.expect(200);
 }
 

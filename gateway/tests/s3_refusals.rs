@@ -118,11 +118,9 @@ async fn what_cannot_be_honoured_is_refused_before_anything_is_stored() {
     let world = with_bucket().await;
     let c = &world.client;
     for (name, value) in [
-        ("if-none-match", "\"a\""),
-        ("if-match", "\"a\", \"b\""),
         ("if-unmodified-since", "Sat, 01 Jan 2000 00:00:00 GMT"),
         ("x-amz-server-side-encryption", "AES256"),
-        ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
+        ("x-amz-server-side-encryption", "aws:kms"),
         ("x-amz-storage-class", "GLACIER"),
     ] {
         let put = ask("PUT", "/bucket/k").header(name, value).body("x");
@@ -195,7 +193,7 @@ async fn refusals_come_before_the_body_is_asked_for() {
             .payload("UNSIGNED-PAYLOAD")
     };
     let mut stream = TcpStream::connect(&c.addr).await.unwrap();
-    stream.write_all(c.head(&put("x-amz-server-side-encryption")).text.as_bytes()).await.unwrap();
+    stream.write_all(c.head(&put("if-unmodified-since")).text.as_bytes()).await.unwrap();
     read_answer(&mut stream, false).await.expect_error(501, "NotImplemented");
 
     let mut stream = TcpStream::connect(&c.addr).await.unwrap();
@@ -211,7 +209,8 @@ async fn refusals_come_before_the_body_is_asked_for() {
 async fn an_error_reaches_a_client_that_is_still_sending() {
     let world = with_bucket().await;
     let c = &world.client;
-    let put = ask("PUT", "/bucket/k").header("x-amz-server-side-encryption", "a").body(vec![0; 8 << 20]);
+    let put =
+        ask("PUT", "/bucket/k").header("x-amz-server-side-encryption", "aws:kms").body(vec![0; 8 << 20]);
     c.send(put).await.expect_error(501, "NotImplemented");
 }
 

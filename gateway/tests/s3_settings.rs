@@ -122,7 +122,6 @@ async fn what_is_not_set_is_said_in_s3s_words() {
         ("object-lock", "ObjectLockConfigurationNotFoundError"),
         ("ownershipControls", "OwnershipControlsNotFoundError"),
         ("policy", "NoSuchBucketPolicy"),
-        ("policyStatus", "NoSuchBucketPolicy"),
         ("publicAccessBlock", "NoSuchPublicAccessBlockConfiguration"),
         ("replication", "ReplicationConfigurationNotFoundError"),
         ("website", "NoSuchWebsiteConfiguration"),

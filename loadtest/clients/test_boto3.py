@@ -318,7 +318,6 @@ def test_delete_objects_reports_each_key(s3, bucket):
     "call",
     [
         lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", ServerSideEncryption="AES256"),
-        lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", IfNoneMatch="\"a\""),
         lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", StorageClass="GLACIER"),
         lambda s3, b: s3.get_object_torrent(Bucket=b, Key="k"),
     ],

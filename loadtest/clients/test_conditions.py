@@ -50,7 +50,7 @@ def test_puts_depend_on_what_is_there(s3, bucket, size):
     assert refused(put, Body=old, IfMatch=etag) == EXISTS
     put(Body=old, IfMatch=newer.strip('"'))
     assert get(s3, bucket, "k") == old
-    assert refused(put, Body=new, IfNoneMatch=newer)[0] == 501
+    assert refused(put, Body=new, IfNoneMatch=etag) == EXISTS
 
 
 def test_copies_and_deletes_depend_on_what_is_there(s3, bucket):
@@ -65,7 +65,7 @@ def test_copies_and_deletes_depend_on_what_is_there(s3, bucket):
     copy(IfMatch=etag)
     delete = lambda **c: s3.delete_object(Bucket=bucket, Key="k", **c)
     assert refused(delete, IfMatch='"x"') == EXISTS
-    assert refused(delete, IfMatchSize=4)[0] == 501
+    assert refused(delete, IfMatchSize=5) == EXISTS
     delete(IfMatch=etag)
     assert refused(delete, IfMatch=etag) == MISSING
     assert refused(delete, IfMatch="*") == MISSING

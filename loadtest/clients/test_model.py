@@ -44,6 +44,9 @@ ACCEPTED = {
     **dict.fromkeys([f"x-amz-checksum-{kind}" for kind in ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")], "AAAAAA=="),
     **dict.fromkeys(["x-amz-metadata-directive", "x-amz-tagging-directive", "x-amz-object-annotation-directive"], "COPY"),
     **dict.fromkeys(["x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"], "CRC32"),
+    **dict.fromkeys([f"x-amz-checksum-{kind}" for kind in ("md5", "sha512", "xxhash64", "xxhash3", "xxhash128")], "AAAA"),
+    "x-amz-if-match-size": "1",
+    "x-amz-if-match-last-modified-time": "Wed, 21 Oct 2037 07:28:00 GMT",
     "content-length": "0",
     "content-md5": "1B2M2Y8AsgTpgAmY7PhCfg==",
     "range": "bytes=0-",
@@ -127,6 +130,8 @@ def test_headers_are_honoured_or_refused(cluster: Cluster, request: pytest.Fixtu
             value = value and value.replace("KEY", cluster.s3["access_key"])
             sent = {f"{header}a" if header.endswith("-") else header: value or "x"}
             status, _ = ask(cluster, "no-such-bucket", operation, sent)
-            if (status == 501) != (value is None) or status == 0:
+            # An encryption header that is invalid or incomplete is refused as in S3.
+            is_refused = status == 501 or (status == 400 and header.startswith("x-amz-server-side-encryption"))
+            if is_refused != (value is None) or status == 0:
                 undecided.append((name, sent, status))
     assert undecided == []

@@ -53,7 +53,6 @@ def test_what_is_not_set_is_said_as_s3_says_it(s3: Any, bucket: str) -> None:
         "object_lock_configuration": "ObjectLockConfigurationNotFoundError",
         "bucket_ownership_controls": "OwnershipControlsNotFoundError",
         "bucket_policy": "NoSuchBucketPolicy",
-        "bucket_policy_status": "NoSuchBucketPolicy",
         "public_access_block": "NoSuchPublicAccessBlockConfiguration",
         "bucket_replication": "ReplicationConfigurationNotFoundError",
         "bucket_website": "NoSuchWebsiteConfiguration",

@@ -1,8 +1,8 @@
 //! The body of a request, and what is checked of it. No HTTP: an API makes these.
 
+use super::checksum::ChecksumAlgorithm;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use hayloft_common::schema::ChecksumAlgorithm;
 use std::sync::{Arc, OnceLock};
 
 /// What a client sends, piece by piece. It ends after the last byte; an error ends it too.

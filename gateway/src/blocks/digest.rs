@@ -5,23 +5,31 @@
 //! bodies under way are digested together ([`Together`]).
 
 use super::Blocks;
+use super::checksum::{Checksum, ChecksumAlgorithm};
 use crate::error::DomainError;
 use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use hayloft_common::env::{Dropped, Env};
 use hayloft_common::md5::{Md5, Together};
-use hayloft_common::schema::{Checksum, ChecksumAlgorithm, ChecksumKind};
+use hayloft_common::schema::ChecksumKind;
 use sha1::Sha1;
-use sha2::{Digest as _, Sha256};
+use sha2::{Digest as _, Sha256, Sha512};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot, watch};
+use xxhash_rust::xxh3::Xxh3Default;
+use xxhash_rust::xxh64::Xxh64;
 
 /// One of S3's extra checksums, being computed.
 pub(crate) enum Sum {
     Crc(CrcAlgorithm, Box<crc_fast::Digest>),
     Sha1(Box<Sha1>),
     Sha256(Box<Sha256>),
+    Sha512(Box<Sha512>),
+    Md5(Box<Md5>),
+    XxHash64(Box<Xxh64>),
+    XxHash3(Box<Xxh3Default>),
+    XxHash128(Box<Xxh3Default>),
 }
 
 fn crc_of(algorithm: ChecksumAlgorithm) -> Option<CrcAlgorithm> {
@@ -29,7 +37,7 @@ fn crc_of(algorithm: ChecksumAlgorithm) -> Option<CrcAlgorithm> {
         ChecksumAlgorithm::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
         ChecksumAlgorithm::Crc32c => Some(CrcAlgorithm::Crc32Iscsi),
         ChecksumAlgorithm::Crc64Nvme => Some(CrcAlgorithm::Crc64Nvme),
-        ChecksumAlgorithm::Sha1 | ChecksumAlgorithm::Sha256 => None,
+        _ => None,
     }
 }
 
@@ -43,10 +51,18 @@ fn crc_bytes(algorithm: CrcAlgorithm, value: u64) -> Vec<u8> {
 
 impl Sum {
     pub(crate) fn new(algorithm: ChecksumAlgorithm) -> Self {
-        match (crc_of(algorithm), algorithm) {
-            (Some(crc), _) => Self::Crc(crc, Box::new(crc_fast::Digest::new(crc))),
-            (None, ChecksumAlgorithm::Sha1) => Self::Sha1(Box::default()),
-            (None, _) => Self::Sha256(Box::default()),
+        let crc = |crc| Self::Crc(crc, Box::new(crc_fast::Digest::new(crc)));
+        match algorithm {
+            ChecksumAlgorithm::Crc32 => crc(CrcAlgorithm::Crc32IsoHdlc),
+            ChecksumAlgorithm::Crc32c => crc(CrcAlgorithm::Crc32Iscsi),
+            ChecksumAlgorithm::Crc64Nvme => crc(CrcAlgorithm::Crc64Nvme),
+            ChecksumAlgorithm::Sha1 => Self::Sha1(Box::default()),
+            ChecksumAlgorithm::Sha256 => Self::Sha256(Box::default()),
+            ChecksumAlgorithm::Sha512 => Self::Sha512(Box::default()),
+            ChecksumAlgorithm::Md5 => Self::Md5(Box::default()),
+            ChecksumAlgorithm::XxHash64 => Self::XxHash64(Box::default()),
+            ChecksumAlgorithm::XxHash3 => Self::XxHash3(Box::default()),
+            ChecksumAlgorithm::XxHash128 => Self::XxHash128(Box::default()),
         }
     }
 
@@ -55,6 +71,10 @@ impl Sum {
             Self::Crc(_, digest) => digest.update(data),
             Self::Sha1(digest) => digest.update(data),
             Self::Sha256(digest) => digest.update(data),
+            Self::Sha512(digest) => digest.update(data),
+            Self::Md5(digest) => digest.update(data),
+            Self::XxHash64(digest) => digest.update(data),
+            Self::XxHash3(digest) | Self::XxHash128(digest) => digest.update(data),
         }
     }
 
@@ -63,8 +83,20 @@ impl Sum {
             Self::Crc(algorithm, digest) => crc_bytes(algorithm, digest.finalize()),
             Self::Sha1(digest) => digest.finalize().to_vec(),
             Self::Sha256(digest) => digest.finalize().to_vec(),
+            Self::Sha512(digest) => digest.finalize().to_vec(),
+            Self::Md5(digest) => digest.finish().to_vec(),
+            Self::XxHash64(digest) => digest.digest().to_be_bytes().to_vec(),
+            Self::XxHash3(digest) => digest.digest().to_be_bytes().to_vec(),
+            Self::XxHash128(digest) => digest.digest128().to_be_bytes().to_vec(),
         }
     }
+}
+
+/// The digest of data that is in memory.
+pub(crate) fn digest(algorithm: ChecksumAlgorithm, data: &[u8]) -> Vec<u8> {
+    let mut sum = Sum::new(algorithm);
+    sum.update(data);
+    sum.finish()
 }
 
 /// Whether checksums of parts can be combined to one of the whole object.
@@ -213,24 +245,18 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn sum(algorithm: ChecksumAlgorithm, data: &[u8]) -> Vec<u8> {
-        let mut sum = Sum::new(algorithm);
-        sum.update(data);
-        sum.finish()
-    }
-
     #[test]
     fn checksums_are_the_published_ones() {
         let check = b"123456789";
-        assert_eq!(hex::encode(sum(ChecksumAlgorithm::Crc32, check)), "cbf43926");
-        assert_eq!(hex::encode(sum(ChecksumAlgorithm::Crc32c, check)), "e3069283");
-        assert_eq!(hex::encode(sum(ChecksumAlgorithm::Crc64Nvme, check)), "ae8b14860a799888");
+        assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32, check)), "cbf43926");
+        assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32c, check)), "e3069283");
+        assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc64Nvme, check)), "ae8b14860a799888");
         assert_eq!(
-            hex::encode(sum(ChecksumAlgorithm::Sha1, b"abc")),
+            hex::encode(digest(ChecksumAlgorithm::Sha1, b"abc")),
             "a9993e364706816aba3e25717850c26c9cd0d89d"
         );
         assert_eq!(
-            hex::encode(sum(ChecksumAlgorithm::Sha256, b"")),
+            hex::encode(digest(ChecksumAlgorithm::Sha256, b"")),
             "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
         );
     }
@@ -242,8 +268,8 @@ mod tests {
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 0..6),
         ) {
             for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Crc32c, ChecksumAlgorithm::Crc64Nvme] {
-                let sums: Vec<_> = parts.iter().map(|p| (sum(algorithm, p), p.len() as u64)).collect();
-                prop_assert_eq!(combine(algorithm, &sums), Some(sum(algorithm, &parts.concat())));
+                let sums: Vec<_> = parts.iter().map(|p| (digest(algorithm, p), p.len() as u64)).collect();
+                prop_assert_eq!(combine(algorithm, &sums), Some(digest(algorithm, &parts.concat())));
             }
         }
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod body;
 pub(crate) mod budget;
+pub(crate) mod checksum;
 pub(crate) mod digest;
 pub(crate) mod read;
 pub(crate) mod receive;

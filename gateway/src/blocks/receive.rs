@@ -15,6 +15,7 @@
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
 use super::budget::{Budget, Claim, hold};
+use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
 use super::references::{Referred, not_fresh};
 use crate::error::DomainError;
@@ -30,7 +31,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
-use hayloft_common::schema::{BlockEntry, BlockOwner, BlockRefRow, Checksum, ChecksumAlgorithm};
+use hayloft_common::schema::{BlockEntry, BlockOwner, BlockRefRow};
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
 use hayloft_proto::message::table::RowBytes;
 use std::pin::pin;

@@ -4,10 +4,11 @@
 //! any moment (`common/docs/garbage.md`, "References of uncommitted versions"). The same when some node may have taken the row of
 //! an earlier try: one that took it and then saw a newer row has begun to remove that version's references.
 
-use super::Objects;
 use super::displace::{id_written, is_in_place, kept_row};
 use super::row::{object_row, owner, read_object};
 use super::types::{PutDone, VersionName};
+use super::{Objects, checksums};
+use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::Referred;
@@ -18,8 +19,7 @@ use crate::rows::compare_and_set::{ConditionalWrite, Repeats};
 use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    BlockOwner, Checksum, Headers, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion,
-    PartEntry, place_of,
+    BlockOwner, Headers, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry, place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -103,7 +103,7 @@ impl Objects {
             bucket,
             key,
             version,
-            headers,
+            mut headers,
             size,
             etag,
             checksum,
@@ -122,13 +122,14 @@ impl Objects {
             Some(arrived) => (arrived.etag, arrived.modified_ms),
             None => (etag, self.rows.env.wall_millis()),
         };
-        let detail = ObjectDetail { headers, checksum: checksum.clone(), parts, data };
+        let stored = checksums::store_in_object(checksum.as_ref(), &mut headers);
+        let detail = ObjectDetail { headers, checksum: stored, parts, data };
         let version = ObjectVersion {
             id: version,
             modified_ms,
             size,
             etag: etag.clone(),
-            checksum: checksum.as_ref().map(|c| (c.algorithm, c.kind)),
+            checksum: detail.checksum.as_ref().map(|c| (c.algorithm, c.kind)),
             detail: Some(Box::new(detail)),
         };
         let owner = owner(&bucket, &key);

@@ -12,13 +12,14 @@
 //! 1 R (2 if a part has a manifest of its own).
 //! Memory: 36 bytes a block.
 
-use super::Objects;
 use super::commit::{Arrived, NewVersion, Write};
 use super::known_parts::KnownPart;
 use super::parts::USUAL_CHECKSUM;
 use super::row::{check_key, owner};
-use super::types::{CompleteUpload, NamedPart, PutDone, UploadRef, VersionName};
+use super::types::{CompleteUpload, ExpectedChecksum, Initiator, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
+use super::{Objects, checksums};
+use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{combine, composite, multipart_etag};
 use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
@@ -32,8 +33,7 @@ use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::limits::{MAX_OBJECT_SIZE, MAX_PARTS, MAX_ROW_BLOCKS, MIN_PART_SIZE};
 use hayloft_common::map::HashSet;
 use hayloft_common::schema::{
-    BlockEntry, Checksum, ChecksumAlgorithm, ChecksumKind, ObjectRow, ObjectVersion, PartEntry, PartRow,
-    PartVersion, Row as _, UploadRow,
+    BlockEntry, ChecksumKind, ObjectRow, ObjectVersion, PartEntry, PartRow, PartVersion, Row as _, UploadRow,
 };
 use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -57,20 +57,28 @@ fn completes(upload: UploadId, version: VersionId) -> bool {
 /// Among the headers of an object that was made of parts where versions are kept: the upload. (Their ids say something else.)
 pub(crate) const UPLOAD: &str = "hayloft-upload";
 
-/// What completing `upload` made, if `row` is that.
-fn made_by(upload: UploadId, row: &ObjectRow) -> Option<PutDone> {
+/// What completing the upload made, if `row` is that. A repeated request must state the right checksum too.
+fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<PutDone>, DomainError> {
+    let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
         let mut headers = version.detail.iter().flat_map(|detail| &detail.headers);
         headers.any(|(name, value)| name == UPLOAD && *value == upload.to_string())
     };
-    let version = row.live().filter(|version| completes(upload, version.id) || says_so(version))?;
-    Some(PutDone {
+    let version = row.and_then(ObjectRow::live);
+    let Some(version) = version.filter(|version| completes(upload, version.id) || says_so(version)) else {
+        return Ok(None);
+    };
+    let checksum = version.detail.as_deref().and_then(checksums::of_object);
+    if let (Some(expected), Some(detail)) = (&complete.checksum, &version.detail) {
+        verify(expected, checksum.as_ref(), &detail.parts)?;
+    }
+    Ok(Some(PutDone {
         version: VersionName::of(version.id),
         etag: version.etag.clone(),
-        checksum: version.detail.as_ref().and_then(|detail| detail.checksum.clone()),
+        checksum,
         modified_ms: version.modified_ms,
         size: version.size,
-    })
+    }))
 }
 
 /// Parts whose blocks got references of `version` already (not before `since`), and under which part id.
@@ -127,8 +135,7 @@ fn choose<'a>(
             .and_then(PartRow::live)
             .filter(|part| named.etag.eq_ignore_ascii_case(&hex::encode(part.md5)))
             .filter(|part| {
-                let have = part.checksum.as_ref().map(|c| &c.value);
-                named.checksum.is_none() || named.checksum.as_ref() == have
+                named.checksum.is_none() || named.checksum == checksums::of_part(part).map(|c| c.value)
             })
             .ok_or(DomainError::InvalidPart { number })?;
         chosen.push((number, part));
@@ -149,8 +156,8 @@ fn checksum_of(
     let sums: Vec<(Vec<u8>, u64)> = parts
         .iter()
         .map(|(number, part)| {
-            let sum = part.checksum.as_ref().filter(|c| c.algorithm == algorithm);
-            sum.map(|c| (c.value.clone(), part.size)).ok_or(DomainError::InvalidPart { number: *number })
+            let sum = checksums::of_part(part).filter(|c| c.algorithm == algorithm);
+            sum.map(|c| (c.value, part.size)).ok_or(DomainError::InvalidPart { number: *number })
         })
         .collect::<Result<_, _>>()?;
     let value = match kind {
@@ -159,6 +166,37 @@ fn checksum_of(
             .ok_or_else(|| DomainError::Internal(format!("{algorithm:?} does not combine")))?,
     };
     Ok(Checksum { algorithm, kind, value })
+}
+
+/// Compares the checksum that the client states with the object's. One that can't be compared is refused, never ignored.
+fn verify(
+    expected: &ExpectedChecksum,
+    found: Option<&Checksum>,
+    parts: &[PartEntry],
+) -> Result<(), DomainError> {
+    let Some(found) = found.filter(|found| found.algorithm == expected.algorithm) else {
+        return Err(DomainError::UnverifiableChecksum { algorithm: expected.algorithm });
+    };
+    let of_all_bytes = || {
+        let sums = parts.iter().map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size)));
+        combine(found.algorithm, &sums.collect::<Option<Vec<_>>>()?)
+    };
+    let matches = match (expected.parts, found.kind) {
+        (Some(count), _) => count == parts.len() && expected.value == found.value,
+        (None, ChecksumKind::FullObject) => expected.value == found.value,
+        // Without `-N`, clients mean either the composite checksum or the CRC of all bytes.
+        (None, ChecksumKind::Composite) => {
+            expected.value == found.value || of_all_bytes().as_ref() == Some(&expected.value)
+        }
+    };
+    if matches {
+        return Ok(());
+    }
+    Err(DomainError::BadChecksum {
+        algorithm: found.algorithm,
+        expected: hex::encode(&expected.value),
+        found: hex::encode(&found.value),
+    })
 }
 
 fn assemble(
@@ -178,26 +216,16 @@ fn assemble(
         // Nobody asked for one, but the parts may all have the usual one.
         None => checksum_of((USUAL_CHECKSUM, ChecksumKind::FullObject), parts).ok(),
     };
-    if let (Some(expected), Some(found)) = (&complete.checksum, &checksum)
-        && *expected != found.value
-    {
-        return Err(DomainError::BadChecksum {
-            algorithm: found.algorithm,
-            expected: hex::encode(expected),
-            found: hex::encode(&found.value),
-        });
-    }
     let entry = |(number, part): &(u16, &PartVersion)| PartEntry {
         number: *number,
         size: part.size,
-        checksum: part.checksum.as_ref().map(|c| serde_bytes::ByteBuf::from(c.value.clone())),
+        checksum: checksums::of_part(part).map(|c| serde_bytes::ByteBuf::from(c.value)),
     };
-    Ok(Assembly {
-        size,
-        etag: multipart_etag(parts.iter().map(|(_, part)| &part.md5)),
-        checksum,
-        entries: parts.iter().map(entry).collect(),
-    })
+    let entries: Vec<PartEntry> = parts.iter().map(entry).collect();
+    if let Some(expected) = &complete.checksum {
+        verify(expected, checksum.as_ref(), &entries)?;
+    }
+    Ok(Assembly { size, etag: multipart_etag(parts.iter().map(|(_, part)| &part.md5)), checksum, entries })
 }
 
 impl Objects {
@@ -225,7 +253,7 @@ impl Objects {
             other => return other,
         };
         // What is in the way may be what an earlier try of just this made.
-        self.made(&complete.target).await?.ok_or(refused)
+        self.made(&complete).await?.ok_or(refused)
     }
 
     /// `arrived`: the object was stored elsewhere before.
@@ -255,7 +283,7 @@ impl Objects {
         )?;
         let open = match upload {
             Some(row) if row.is_live() => self.opened(target, row)?,
-            closed => return self.completed_before(target, closed).await,
+            closed => return self.completed_before(complete, closed).await,
         };
         let chosen = choose(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
@@ -264,6 +292,7 @@ impl Objects {
         let version = early.version;
         let referred = self.gather(target, &chosen, &early).await?;
         let mut headers = open.headers;
+        headers.retain(|(name, _)| name != Initiator::HEADER);
         if keeps == Keeps::Versions {
             headers.push((UPLOAD.to_owned(), target.upload.to_string()));
         }
@@ -286,9 +315,10 @@ impl Objects {
     }
 
     /// The object, if it is what a complete of this upload made. It is on a write quorum then.
-    async fn made(&self, target: &UploadRef) -> Result<Option<PutDone>, DomainError> {
+    async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
+        let target = &complete.target;
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
-        Ok(object.as_ref().and_then(|row| made_by(target.upload, row)))
+        made_by(complete, object.as_ref())
     }
 
     /// The answer to a complete of an upload that is closed: what an earlier complete made, if it is still there.
@@ -298,14 +328,15 @@ impl Objects {
     /// it spreads. The closed row tells its stamp: while the object is older, the outcome is not known.
     async fn completed_before(
         &self,
-        target: &UploadRef,
+        complete: &CompleteUpload,
         closed: Option<UploadRow>,
     ) -> Result<PutDone, DomainError> {
+        let target = &complete.target;
         // Read again: the first read may have come before the commit that closed the upload. What success is answered
         // for must be on a write quorum.
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
-        if let Some(done) = object.as_ref().and_then(|row| made_by(target.upload, row)) {
+        if let Some(done) = made_by(complete, object.as_ref())? {
             return Ok(done);
         }
         match closed.and_then(|row| row.completed) {

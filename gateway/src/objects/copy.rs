@@ -1,13 +1,14 @@
 //! Copies within the cluster: inline data goes into the new row, blocks get references of the new version.
 //!
-//! No data moves and 2 R (references, row; inline: 1), unless another checksum is asked for than the source has:
+//! No data moves and 2 R (references, row; inline: 1), unless a checksum is asked for that can't be derived from the source's:
 //! then the data is read through this gateway once, to compute it. The ETag and the part sizes stay the source's.
 
 use super::Objects;
 use super::commit::NewVersion;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone};
-use crate::blocks::digest::{DigestTask, Digesting, Digests};
+use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
+use crate::blocks::digest::{DigestTask, Digesting, Digests, combine};
 use crate::blocks::read::{self, pieces};
 use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
@@ -16,8 +17,20 @@ use crate::rows::precondition::Condition;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockEntry, Checksum, ChecksumAlgorithm, ObjectData};
+use hayloft_common::schema::{BlockEntry, ChecksumKind, ObjectData};
 use std::ops::Range;
+
+/// The full-object checksum of a source, if it is stored or follows from the CRCs of the parts.
+fn derived_checksum(source: &ObjectHead, algorithm: ChecksumAlgorithm) -> Option<Checksum> {
+    let stored = source.checksum().filter(|stored| stored.algorithm == algorithm)?;
+    if stored.kind == ChecksumKind::FullObject {
+        return Some(stored);
+    }
+    let parts = source.version.detail.as_ref()?.parts.iter();
+    let sums: Vec<_> =
+        parts.map(|part| Some((part.checksum.as_ref()?.to_vec(), part.size))).collect::<Option<_>>()?;
+    Some(Checksum { algorithm, kind: ChecksumKind::FullObject, value: combine(algorithm, &sums)? })
+}
 
 impl Objects {
     /// Copies a source opened with `head` or `open(..).head`.
@@ -46,7 +59,7 @@ impl Objects {
         let from = source.detail()?;
         let algorithm = |sum: &Option<Checksum>| sum.as_ref().map(|sum| sum.algorithm);
         let mut parts = from.parts.clone();
-        if algorithm(&checksum) != algorithm(&from.checksum) {
+        if algorithm(&checksum) != algorithm(&source.checksum()) {
             // Those of the parts are of the source's algorithm.
             for part in &mut parts {
                 part.checksum = None;
@@ -77,10 +90,11 @@ impl Objects {
     ) -> Result<(Content, Option<Checksum>), DomainError> {
         let from = source.detail()?;
         let checksum = match copy.checksum {
-            Some(algorithm) if from.checksum.as_ref().is_none_or(|c| c.algorithm != algorithm) => {
-                self.digest(source, 0..source.version.size, Some(algorithm)).await?.checksum
-            }
-            _ => from.checksum.clone(),
+            None => source.checksum(),
+            Some(algorithm) => match derived_checksum(source, algorithm) {
+                Some(checksum) => Some(checksum),
+                None => self.digest(source, 0..source.version.size, Some(algorithm)).await?.checksum,
+            },
         };
         let content = match &from.data {
             ObjectData::Inline(bytes) => Content::Inline(bytes.clone()),

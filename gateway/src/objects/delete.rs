@@ -2,6 +2,7 @@
 //! by side. Where versions are kept a delete marker is written along with the tombstone: 2 R where the object may be a version `null`.
 
 use super::Objects;
+use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_place, kept_row};
 use super::row::{check_key, object_row, read_object};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionName};
@@ -176,10 +177,10 @@ impl Objects {
                 && !matches!(deletion.version, Some(VersionName::Kept(_)))
         };
         let mut shards: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
-        let mut careful = Vec::new();
+        let mut by_key: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();
         for (n, deletion) in deletions.iter().enumerate() {
             if !is_plain(deletion) {
-                careful.push(async move { (n, self.remove(bucket, deletion.clone()).await) });
+                by_key.entry(&deletion.key).or_default().push((n, deletion));
             } else if check_key(&deletion.key).is_ok() {
                 shards.entry(bucket.shard_of(&deletion.key)).or_default().insert(&deletion.key);
             }
@@ -188,8 +189,11 @@ impl Objects {
             let keys: Vec<&str> = keys.into_iter().collect();
             (shard, self.delete_keys(bucket, &keys).await)
         });
-        let careful = stream::iter(careful).buffer_unordered(FAN_OUT).collect::<BTreeMap<_, _>>();
-        let (plain, mut careful) = tokio::join!(join_all(calls), careful);
+        let careful: Vec<_> =
+            by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();
+        let careful = stream::iter(careful).buffer_unordered(FAN_OUT).concat();
+        let (plain, careful) = tokio::join!(join_all(calls), careful);
+        let mut careful: BTreeMap<_, _> = careful.into_iter().collect();
         let plain: BTreeMap<u16, Result<(), DomainError>> = plain.into_iter().collect();
         let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
             let result = careful.remove(&n).unwrap_or_else(|| {

@@ -98,7 +98,7 @@ impl Objects {
     }
 
     /// The newest that is kept besides what is to go. What is newer than the object belongs to tries that have not taken effect.
-    async fn newest_left(
+    pub(super) async fn newest_left(
         &self,
         bucket: &Bucket,
         key: &str,
@@ -138,7 +138,7 @@ impl Objects {
     ) -> Result<Removal, DomainError> {
         let (stamp, current) = (write.stamp(), write.row());
         if let Some(condition) = condition {
-            condition.holds.check(version.live().map(|version| version.etag.as_str()), key)?;
+            condition.holds.check(version.live(), key)?;
         }
         let now_ms = self.rows.env.wall_millis();
         let judges = self.blocks.config.judges_locks;

@@ -15,11 +15,11 @@
 //! Round trips: 1 for a page when nodes agree; one more where they disagree about a prefix; more where tombstones or
 //! nodes' page limits leave a page short.
 
-use super::Objects;
 use super::list_both::start_of;
 use super::types::{
-    ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
+    Initiator, ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
 };
+use super::{Objects, checksums};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::limits::{LIST_MAX_ROUNDS, LIST_MIN_READ};
@@ -505,11 +505,12 @@ fn next_cursor<R>(cursors: &mut [Cursor<R>]) -> Option<&mut Cursor<R>> {
 
 pub(crate) fn upload_entry(row: &UploadRow) -> Option<UploadEntry> {
     match &row.state {
-        UploadState::Open { checksum, .. } => Some(UploadEntry {
+        UploadState::Open { checksum, headers } => Some(UploadEntry {
             key: row.key.clone(),
             upload: row.upload,
             created_ms: row.created_ms,
-            checksum: *checksum,
+            checksum: checksums::of_upload(*checksum, headers),
+            initiator: Initiator::of(headers),
         }),
         UploadState::Closed => None,
     }

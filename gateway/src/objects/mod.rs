@@ -1,10 +1,12 @@
 //! Objects and multipart uploads: put, get, copy, list, delete.
 
 mod bucket;
+mod checksums;
 mod commit;
 pub(crate) mod complete;
 mod copy;
 mod delete;
+mod delete_batch;
 mod delete_version;
 mod displace;
 mod earlier;
@@ -28,6 +30,7 @@ mod uploads;
 mod version;
 
 use crate::blocks::Blocks;
+use crate::blocks::checksum::ChecksumAlgorithm;
 use crate::control::Control;
 use crate::control::cache::Aged;
 use crate::control::types::{Bucket, Keeps};
@@ -38,7 +41,7 @@ use crate::rows::compare_and_set::ConditionalWrite;
 use crate::rows::precondition::Condition;
 use crate::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind, ObjectRow};
+use hayloft_common::schema::{ChecksumKind, ObjectRow};
 use hayloft_proto::message::table::ReadRow;
 use known_parts::KnownParts;
 use origin::Origins;

@@ -9,12 +9,13 @@
 //! its MD5 is known, else the data is read once through this gateway for the part's MD5, and only blocks that lie
 //! across the range's ends are stored anew; list 1 for each 1,000 parts.
 
-use super::Objects;
 use super::known_parts::KnownPart;
 use super::list::upload_entry;
 use super::types::{ObjectHead, PartDone, PartInfo, PartListing, UploadRef};
 use super::uploads::OpenUpload;
+use super::{Objects, checksums};
 use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
+use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::read::{Piece, pieces};
 use crate::blocks::receive::{Content, Target, receive};
 use crate::blocks::references::Referred;
@@ -29,8 +30,8 @@ use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MANIFEST_CHUNK, MAX_LIST_PAGE, MAX_PARTS, MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, Checksum, ChecksumAlgorithm, ChecksumKind, ObjectData, PartRow, PartState,
-    PartVersion, UploadRow, place_of, sort_key,
+    BlockEntry, BlockOwner, ChecksumKind, ObjectData, PartRow, PartState, PartVersion, UploadRow, place_of,
+    sort_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::WriteMode;
@@ -72,7 +73,7 @@ pub(crate) fn part_info(row: &PartRow) -> Option<PartInfo> {
         etag: hex::encode(part.md5),
         size: part.size,
         modified_ms: part.modified_ms,
-        checksum: part.checksum.clone(),
+        checksum: checksums::of_part(part),
     })
 }
 
@@ -175,7 +176,7 @@ impl Objects {
                 modified_ms,
                 size: part.size,
                 md5: part.md5,
-                checksum: part.checksum.clone(),
+                checksum: part.checksum.as_ref().map(checksums::store_in_part),
                 blocks: if in_row { blocks.clone() } else { Vec::new() },
                 manifest_chunks: if in_row { 0 } else { chunks },
             };
@@ -377,10 +378,7 @@ fn known_digests(
     let checksum = match algorithm {
         None => None,
         Some(algorithm) => Some(
-            source
-                .checksum()
-                .filter(|c| c.algorithm == algorithm && c.kind == ChecksumKind::FullObject)?
-                .clone(),
+            source.checksum().filter(|c| c.algorithm == algorithm && c.kind == ChecksumKind::FullObject)?,
         ),
     };
     Some((md5, checksum))

@@ -1,13 +1,13 @@
 //! Requests and results about objects and uploads. No HTTP, no XML: an API translates to and from these.
 
+use super::checksums;
 use crate::blocks::body::BodyChecks;
+use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::schema::{
-    Checksum, ChecksumAlgorithm, ChecksumKind, Headers, ObjectDetail, ObjectVersion,
-};
+use hayloft_common::schema::{ChecksumKind, Headers, ObjectDetail, ObjectVersion};
 use hayloft_common::stamp::Stamp;
 use std::fmt;
 use std::str::FromStr;
@@ -106,8 +106,8 @@ impl ObjectHead {
     }
 
     /// The extra checksum of the whole object.
-    pub fn checksum(&self) -> Option<&Checksum> {
-        self.version.detail.as_ref().and_then(|d| d.checksum.as_ref())
+    pub fn checksum(&self) -> Option<Checksum> {
+        self.version.detail.as_deref().and_then(checksums::of_object)
     }
 }
 
@@ -118,7 +118,7 @@ pub struct CopyObject {
     pub key: String,
     /// `Some`: replace the source's headers (metadata directive REPLACE).
     pub headers: Option<Headers>,
-    /// Ask for another extra checksum than the source's: the data is then read once to compute it.
+    /// Ask for a full-object checksum of this algorithm. The data is read once if it can't be derived from the source's.
     pub checksum: Option<ChecksumAlgorithm>,
 }
 
@@ -206,6 +206,30 @@ pub struct UploadEntry {
     pub upload: UploadId,
     pub created_ms: u64,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
+    /// `None` if release 0.2 or the gateway itself created the upload.
+    pub initiator: Option<Initiator>,
+}
+
+/// The access key that created an upload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Initiator {
+    pub id: String,
+    pub name: String,
+}
+
+impl Initiator {
+    /// Holds `ID NAME`. It is not a valid HTTP header name, so no release sends it to clients.
+    pub(super) const HEADER: &str = ":initiator";
+
+    /// Records the initiator among the headers of a new upload.
+    pub fn add_to(&self, headers: &mut Headers) {
+        headers.push((Self::HEADER.to_owned(), format!("{} {}", self.id, self.name)));
+    }
+
+    pub(super) fn of(headers: &Headers) -> Option<Self> {
+        let (id, name) = headers.iter().find(|(name, _)| name == Self::HEADER)?.1.split_once(' ')?;
+        Some(Self { id: id.to_owned(), name: name.to_owned() })
+    }
 }
 
 /// A new multipart upload.
@@ -265,13 +289,23 @@ pub struct NamedPart {
     pub checksum: Option<Vec<u8>>,
 }
 
+/// The checksum of the whole object that a CompleteMultipartUpload request states.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExpectedChecksum {
+    pub algorithm: ChecksumAlgorithm,
+    /// The raw digest.
+    pub value: Vec<u8>,
+    /// The `-N` of a composite checksum. Some clients leave it out.
+    pub parts: Option<usize>,
+}
+
 /// Completing an upload.
 #[derive(Clone, Debug)]
 pub struct CompleteUpload {
     pub target: UploadRef,
     pub parts: Vec<NamedPart>,
-    /// Raw digest of the whole object as the client expects it.
-    pub checksum: Option<Vec<u8>>,
+    /// The checksum that the client expects the object to have.
+    pub checksum: Option<ExpectedChecksum>,
     /// `x-amz-mp-object-size`.
     pub size: Option<u64>,
 }

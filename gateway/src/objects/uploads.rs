@@ -4,16 +4,17 @@
 //! a closed upload held. Aborting an upload while it is being completed may come too late or win; either way the
 //! object is whole or not there, since a complete makes references of its own before it commits.
 
-use super::Objects;
 use super::row::check_key;
 use super::types::{CreateUpload, UploadRef};
+use super::{Objects, checksums};
+use crate::blocks::checksum::ChecksumAlgorithm;
 use crate::blocks::digest::combines;
 use crate::error::DomainError;
 use crate::rows::read::Reading;
 use crate::store::row_bytes;
 use hayloft_common::id::UploadId;
 use hayloft_common::schema::{
-    ChecksumAlgorithm, ChecksumKind, Headers, Row as _, UploadRow, UploadState, index_partition_key, place_of,
+    ChecksumKind, Headers, Row as _, UploadRow, UploadState, index_partition_key, place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -26,6 +27,11 @@ pub(crate) struct OpenUpload {
 }
 
 impl UploadRef {
+    /// When the upload was created, in milliseconds since the epoch: its id begins with that time.
+    pub fn created_ms(&self) -> u64 {
+        self.upload.0[..6].iter().fold(0, |time, byte| time << 8 | u64::from(*byte))
+    }
+
     pub(crate) fn shard(&self) -> u16 {
         self.bucket.shard_of(&self.key)
     }
@@ -59,13 +65,15 @@ impl Objects {
         // The time first: uploads of a key are listed by their ids, and the oldest is to come first.
         let mut upload = UploadId(self.rows.env.random_bytes());
         upload.0[..6].copy_from_slice(&created_ms.to_be_bytes()[2..]);
+        let mut headers = create.headers;
+        let checksum = checksums::store_in_upload(create.checksum, &mut headers);
         let row = UploadRow {
             bucket: create.bucket.id(),
             shard: create.bucket.shard_of(&create.key),
             key: create.key,
             upload,
             created_ms,
-            state: UploadState::Open { headers: create.headers, checksum: create.checksum },
+            state: UploadState::Open { headers, checksum },
             completed: None,
         };
         self.rows.write_put(place_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)]).await?;
@@ -102,6 +110,7 @@ impl Objects {
     pub(crate) fn opened(&self, upload: &UploadRef, row: UploadRow) -> Result<OpenUpload, DomainError> {
         match row.state.clone() {
             UploadState::Open { headers, checksum } => {
+                let checksum = checksums::of_upload(checksum, &headers);
                 self.upload_sums.put(self.rows.env.now(), upload.upload, checksum);
                 Ok(OpenUpload { row, headers, checksum })
             }

@@ -167,14 +167,12 @@ impl ConditionalWrite {
             // What is known may be what this very call left.
             return Ok(());
         }
-        match self.turn.stood(self.acting.as_ref()) {
-            Some(known) if !self.operation.was_tried() && !condition.holds(known.etag.as_deref()) => {
-                let refusal = condition.refusal(known.etag.as_deref(), &self.key);
-                self.acting = None;
-                Err(refusal)
-            }
-            _ => Ok(()),
+        let known = self.turn.stood(self.acting.as_ref()).filter(|_| !self.operation.was_tried());
+        let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
+        if verdict.is_err() {
+            self.acting = None;
         }
+        verdict
     }
 
     async fn prepare(&mut self) -> Result<bool, DomainError> {
@@ -265,9 +263,11 @@ impl ConditionalWrite {
             let row = self.operation.row().filter(|row| row.is_live());
             let etag = row.and_then(Governed::etag).map(str::to_owned);
             let etag = etag.as_deref();
-            let holds = self.condition.as_ref().is_none_or(|condition| condition.holds(etag));
+            let object = self.row().and_then(ObjectRow::live);
+            let refusal =
+                self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
             found = match (found, &self.condition) {
-                (Found::Row, _) if holds => {
+                (Found::Row, _) if refusal.is_none() => {
                     turns::note(self.acting.as_mut(), since, etag, false);
                     return Ok(false);
                 }
@@ -279,9 +279,9 @@ impl ConditionalWrite {
                     }
                     return Ok(true);
                 }
-                (Found::Over(End::Failed), Some(condition)) => {
+                (Found::Over(End::Failed), Some(_)) => {
                     turns::note(self.acting.as_mut(), since, etag, true);
-                    return Err(condition.refusal(etag, &self.key));
+                    return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
                 (Found::Over(End::Failed), None) => {
                     return Err(DomainError::Internal("a write without a condition failed on one".into()));

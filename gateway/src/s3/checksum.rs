@@ -2,32 +2,12 @@
 
 use super::error::{Code, S3Error, S3Result};
 use crate::auth::payload::TrailerSink;
-use crate::domain::{ChecksumRequest, Expected};
+use crate::domain::{Checksum, ChecksumAlgorithm, ChecksumRequest, Expected, ExpectedChecksum, combines};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use hayloft_common::schema::{Checksum, ChecksumAlgorithm, ChecksumKind};
+use hayloft_common::schema::ChecksumKind;
 use http::HeaderMap;
 use std::sync::{Arc, OnceLock};
-
-/// Every algorithm.
-pub const ALL: [ChecksumAlgorithm; 5] = [
-    ChecksumAlgorithm::Crc32,
-    ChecksumAlgorithm::Crc32c,
-    ChecksumAlgorithm::Crc64Nvme,
-    ChecksumAlgorithm::Sha1,
-    ChecksumAlgorithm::Sha256,
-];
-
-/// `CRC32`, as in `x-amz-checksum-algorithm` and behind `Checksum` in XML.
-pub fn name(algorithm: ChecksumAlgorithm) -> &'static str {
-    match algorithm {
-        ChecksumAlgorithm::Crc32 => "CRC32",
-        ChecksumAlgorithm::Crc32c => "CRC32C",
-        ChecksumAlgorithm::Crc64Nvme => "CRC64NVME",
-        ChecksumAlgorithm::Sha1 => "SHA1",
-        ChecksumAlgorithm::Sha256 => "SHA256",
-    }
-}
 
 /// The header that carries it.
 pub fn header(algorithm: ChecksumAlgorithm) -> &'static str {
@@ -37,7 +17,16 @@ pub fn header(algorithm: ChecksumAlgorithm) -> &'static str {
         ChecksumAlgorithm::Crc64Nvme => "x-amz-checksum-crc64nvme",
         ChecksumAlgorithm::Sha1 => "x-amz-checksum-sha1",
         ChecksumAlgorithm::Sha256 => "x-amz-checksum-sha256",
+        ChecksumAlgorithm::Sha512 => "x-amz-checksum-sha512",
+        ChecksumAlgorithm::Md5 => "x-amz-checksum-md5",
+        ChecksumAlgorithm::XxHash64 => "x-amz-checksum-xxhash64",
+        ChecksumAlgorithm::XxHash3 => "x-amz-checksum-xxhash3",
+        ChecksumAlgorithm::XxHash128 => "x-amz-checksum-xxhash128",
     }
+}
+
+fn by_header(name: &str) -> Option<ChecksumAlgorithm> {
+    ChecksumAlgorithm::ALL.into_iter().find(|algorithm| header(*algorithm) == name)
 }
 
 /// The XML element that carries it.
@@ -48,22 +37,18 @@ pub fn element(algorithm: ChecksumAlgorithm) -> &'static str {
         ChecksumAlgorithm::Crc64Nvme => "ChecksumCRC64NVME",
         ChecksumAlgorithm::Sha1 => "ChecksumSHA1",
         ChecksumAlgorithm::Sha256 => "ChecksumSHA256",
+        ChecksumAlgorithm::Sha512 => "ChecksumSHA512",
+        ChecksumAlgorithm::Md5 => "ChecksumMD5",
+        ChecksumAlgorithm::XxHash64 => "ChecksumXXHASH64",
+        ChecksumAlgorithm::XxHash3 => "ChecksumXXHASH3",
+        ChecksumAlgorithm::XxHash128 => "ChecksumXXHASH128",
     }
 }
 
-/// Bytes of a digest.
-pub fn digest_len(algorithm: ChecksumAlgorithm) -> usize {
-    match algorithm {
-        ChecksumAlgorithm::Crc32 | ChecksumAlgorithm::Crc32c => 4,
-        ChecksumAlgorithm::Crc64Nvme => 8,
-        ChecksumAlgorithm::Sha1 => 20,
-        ChecksumAlgorithm::Sha256 => 32,
-    }
-}
-
-/// The algorithm called `text`, in any case.
-pub fn by_name(text: &str) -> Option<ChecksumAlgorithm> {
-    ALL.into_iter().find(|a| name(*a).eq_ignore_ascii_case(text))
+/// The algorithm that a request names.
+pub fn parse_algorithm(text: &str) -> S3Result<ChecksumAlgorithm> {
+    ChecksumAlgorithm::by_name(text)
+        .ok_or_else(|| S3Error::not_implemented(format_args!("the checksum algorithm `{text}`")))
 }
 
 /// `FULL_OBJECT` or `COMPOSITE`.
@@ -88,7 +73,7 @@ pub fn kind_header(headers: &HeaderMap) -> S3Result<Option<ChecksumKind>> {
 
 /// Decodes a digest of the right length.
 pub fn decode(algorithm: ChecksumAlgorithm, text: &str) -> Option<Vec<u8>> {
-    BASE64.decode(text).ok().filter(|digest| digest.len() == digest_len(algorithm))
+    BASE64.decode(text).ok().filter(|digest| digest.len() == algorithm.digest_len())
 }
 
 /// A digest in base64.
@@ -102,20 +87,6 @@ pub fn display(checksum: &Checksum, parts: usize) -> String {
     match checksum.kind {
         ChecksumKind::FullObject => text,
         ChecksumKind::Composite => format!("{text}-{parts}"),
-    }
-}
-
-/// The digest of a body that is in memory (XML).
-pub fn digest(algorithm: ChecksumAlgorithm, data: &[u8]) -> Vec<u8> {
-    use crc_fast::CrcAlgorithm::{Crc32Iscsi, Crc32IsoHdlc, Crc64Nvme};
-    use sha2::Digest as _;
-    let crc32 = |value: u64| (value as u32).to_be_bytes().to_vec();
-    match algorithm {
-        ChecksumAlgorithm::Crc32 => crc32(crc_fast::checksum(Crc32IsoHdlc, data)),
-        ChecksumAlgorithm::Crc32c => crc32(crc_fast::checksum(Crc32Iscsi, data)),
-        ChecksumAlgorithm::Crc64Nvme => crc_fast::checksum(Crc64Nvme, data).to_be_bytes().to_vec(),
-        ChecksumAlgorithm::Sha1 => sha1::Sha1::digest(data).to_vec(),
-        ChecksumAlgorithm::Sha256 => sha2::Sha256::digest(data).to_vec(),
     }
 }
 
@@ -149,7 +120,7 @@ pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
             let slot = Arc::new(OnceLock::new());
             let sink = TrailerSink {
                 name: header(algorithm),
-                digest_len: digest_len(algorithm),
+                digest_len: algorithm.digest_len(),
                 slot: Arc::clone(&slot),
             };
             let request = ChecksumRequest { algorithm, expected: Expected::Trailer(slot) };
@@ -173,28 +144,37 @@ pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
 
 fn stated_algorithm(headers: &HeaderMap) -> S3Result<Option<ChecksumAlgorithm>> {
     let Some(value) = headers.get("x-amz-sdk-checksum-algorithm") else { return Ok(None) };
-    let text = value.to_str().unwrap_or_default();
-    by_name(text)
-        .map(Some)
-        .ok_or_else(|| S3Error::not_implemented(format_args!("the checksum algorithm `{text}`")))
+    parse_algorithm(value.to_str().unwrap_or_default()).map(Some)
 }
 
+/// A value that is no digest of the algorithm can't match the data, so it gets the code of a mismatch.
 fn bad_value(algorithm: ChecksumAlgorithm) -> S3Error {
-    S3Error::new(Code::InvalidRequest, format!("Value for {} header is invalid.", header(algorithm)))
+    S3Error::new(Code::BadDigest, format!("Value for {} header is invalid.", header(algorithm)))
+}
+
+/// The checksum of the whole object in the headers of CompleteMultipartUpload.
+pub fn of_complete(headers: &HeaderMap) -> S3Result<Option<ExpectedChecksum>> {
+    let Some((algorithm, text)) = header_value(headers)? else { return Ok(None) };
+    let (digest, parts) = match text.split_once('-') {
+        Some((digest, count)) => (digest, Some(count.parse().map_err(|_| bad_value(algorithm))?)),
+        None => (text.as_str(), None),
+    };
+    let value = decode(algorithm, digest).ok_or_else(|| bad_value(algorithm))?;
+    Ok(Some(ExpectedChecksum { algorithm, value, parts }))
 }
 
 /// The one `x-amz-checksum-<algorithm>` header and its text.
 pub fn header_value(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, String)>> {
     let mut found = None;
-    for algorithm in ALL {
-        for value in headers.get_all(header(algorithm)) {
-            let text = value.to_str().map_err(|_| bad_value(algorithm))?;
-            if found.replace((algorithm, text.trim().to_owned())).is_some() {
-                return Err(S3Error::new(
-                    Code::InvalidRequest,
-                    "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
-                ));
-            }
+    // One pass over the few headers of a request costs less than a lookup for each algorithm.
+    for (name, value) in headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-checksum-")) {
+        let Some(algorithm) = by_header(name.as_str()) else { continue };
+        let text = value.to_str().map_err(|_| bad_value(algorithm))?;
+        if found.replace((algorithm, text.trim().to_owned())).is_some() {
+            return Err(S3Error::new(
+                Code::InvalidRequest,
+                "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
+            ));
         }
     }
     Ok(found)
@@ -214,7 +194,7 @@ fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<Che
             "x-amz-trailer needs an x-amz-content-sha256 of a streaming kind with trailers.",
         ));
     }
-    let algorithm = ALL.into_iter().find(|a| header(*a) == text);
+    let algorithm = by_header(&text);
     if values.next().is_some() || algorithm.is_none() {
         return Err(S3Error::new(
             Code::InvalidRequest,
@@ -237,11 +217,9 @@ pub fn of_upload(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, Che
             )),
         };
     };
-    let algorithm = by_name(algorithm)
-        .ok_or_else(|| S3Error::not_implemented(format_args!("the checksum algorithm `{algorithm}`")))?;
-    let is_sha = matches!(algorithm, ChecksumAlgorithm::Sha1 | ChecksumAlgorithm::Sha256);
+    let algorithm = parse_algorithm(algorithm)?;
     let kind = match (kind, algorithm) {
-        (Some(ChecksumKind::FullObject), _) if is_sha => None,
+        (Some(ChecksumKind::FullObject), _) if !combines(algorithm) => None,
         (Some(ChecksumKind::Composite), ChecksumAlgorithm::Crc64Nvme) => None,
         (Some(kind), _) => Some(kind),
         (None, ChecksumAlgorithm::Crc64Nvme) => Some(ChecksumKind::FullObject),
@@ -250,7 +228,7 @@ pub fn of_upload(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, Che
     let kind = kind.ok_or_else(|| {
         S3Error::new(
             Code::InvalidRequest,
-            format!("The checksum type can't be used with the {} algorithm.", name(algorithm)),
+            format!("The checksum type can't be used with the {} algorithm.", algorithm.name()),
         )
     })?;
     Ok(Some((algorithm, kind)))
@@ -259,6 +237,7 @@ pub fn of_upload(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, Che
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::domain::digest;
     use http::{HeaderName, HeaderValue};
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
@@ -276,7 +255,7 @@ mod tests {
         ];
         for (algorithm, text) in known {
             let bytes = digest(algorithm, b"123456789");
-            assert_eq!(bytes.len(), digest_len(algorithm));
+            assert_eq!(bytes.len(), algorithm.digest_len());
             assert_eq!(decode(algorithm, &encode(&bytes)), Some(bytes.clone()));
             assert_eq!(encode(&bytes), text, "{algorithm:?}");
         }

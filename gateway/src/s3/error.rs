@@ -251,7 +251,9 @@ impl From<DomainError> for S3Error {
                 .with("CalculatedDigest", found),
             D::BadDigest | D::ChecksumMismatch { .. } => Self::new(Code::BadDigest, text),
             D::MissingTrailer => Self::new(Code::MalformedTrailerError, text),
-            D::WrongObjectSize { .. } => Self::new(Code::InvalidRequest, text),
+            D::WrongObjectSize { .. } | D::UnverifiableChecksum { .. } => {
+                Self::new(Code::InvalidRequest, text)
+            }
             D::IncompleteBody { .. } => Self::new(Code::IncompleteBody, text),
             D::Body(body) => Self::new(body_code(body.fault), text),
             D::EntityTooLarge { size, max } => Self::new(Code::EntityTooLarge, text)

@@ -11,6 +11,7 @@ mod answer;
 pub mod checksum;
 pub mod condition;
 mod config;
+mod encryption;
 pub mod error;
 pub mod fuzzing;
 pub mod headers;

@@ -36,9 +36,6 @@ const KEEPING: &[Lacking] = &[
 ];
 const CUSTOMER_KEY: &[Lacking] = &[lacking("x-amz-server-side-encryption-customer-*")];
 const SOURCE: &[Lacking] = &[lacking("x-amz-copy-source-server-side-encryption-customer-*")];
-/// Checksums of a body that nobody would verify.
-const CHECKSUMS: &[Lacking] =
-    &[lacking("x-amz-checksum-md5"), lacking("x-amz-checksum-sha512"), lacking("x-amz-checksum-xxhash*")];
 /// A part of an object would take the place of the whole.
 const RANGE: &[Lacking] = &[lacking("content-range")];
 const OFFSET: &[Lacking] = &[lacking("x-amz-write-offset-bytes")];
@@ -124,35 +121,31 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         takes ["max-buckets", "prefix", "continuation-token", "bucket-region"],
         ("s3:ListAllMyBuckets", Key) => bucket::list;
 
-    PUT Bucket PutBucketAcl by ["acl"] lacks [CHECKSUMS] ("s3:PutBucketAcl", Owner) => acl::put_bucket;
+    PUT Bucket PutBucketAcl by ["acl"] ("s3:PutBucketAcl", Owner) => acl::put_bucket;
     GET Bucket GetBucketEncryption by ["encryption"] ("s3:GetEncryptionConfiguration", Read) => encryption::get;
     PUT Bucket PutBucketEncryption by ["encryption"]
-        lacks [CHECKSUMS]
         ("s3:PutEncryptionConfiguration", Owner) => encryption::put;
     DELETE Bucket DeleteBucketEncryption by ["encryption"] ("s3:PutEncryptionConfiguration", Owner) => encryption::delete;
     GET Bucket GetBucketPolicyStatus by ["policyStatus"] ("s3:GetBucketPolicyStatus", Read) => policy::status;
     GET Bucket GetBucketPolicy by ["policy"] ("s3:GetBucketPolicy", Owner) => policy::get;
-    PUT Bucket PutBucketPolicy by ["policy"] lacks [CHECKSUMS] ("s3:PutBucketPolicy", Owner) => policy::put;
+    PUT Bucket PutBucketPolicy by ["policy"] ("s3:PutBucketPolicy", Owner) => policy::put;
     DELETE Bucket DeleteBucketPolicy by ["policy"] ("s3:DeleteBucketPolicy", Owner) => policy::delete;
     GET Bucket GetBucketVersioning by ["versioning"] ("s3:GetBucketVersioning", Read) => versioning::get;
     PUT Bucket PutBucketVersioning by ["versioning"]
-        lacks [CHECKSUMS]
         ("s3:PutBucketVersioning", Owner) => versioning::put;
     GET Bucket GetObjectLockConfiguration by ["object-lock"]
         ("s3:GetBucketObjectLockConfiguration", Read) => lock::get_configuration;
     PUT Bucket PutObjectLockConfiguration by ["object-lock"]
-        lacks [CHECKSUMS]
         ("s3:PutBucketObjectLockConfiguration", Owner) => lock::put_configuration;
     GET Bucket GetBucketLifecycleConfiguration by ["lifecycle"]
         ("s3:GetLifecycleConfiguration", Read) => lifecycle::get;
     PUT Bucket PutBucketLifecycleConfiguration by ["lifecycle"]
-        lacks [CHECKSUMS]
         ("s3:PutLifecycleConfiguration", Owner) => lifecycle::put;
     DELETE Bucket DeleteBucketLifecycle by ["lifecycle"]
         ("s3:PutLifecycleConfiguration", Owner) => lifecycle::delete;
 
     PUT Bucket CreateBucket
-        lacks [CHECKSUMS, ETAGS, DATES, NEW_BUCKET]
+        lacks [ETAGS, DATES, NEW_BUCKET]
         ("s3:CreateBucket", Key) => bucket::create;
     HEAD Bucket HeadBucket ("s3:ListBucket", Read) => bucket::head;
     DELETE Bucket DeleteBucket lacks [ETAGS, DATES] ("s3:DeleteBucket", Owner) => bucket::delete;
@@ -176,7 +169,7 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         lacks [ATTRIBUTES]
         ("s3:ListBucket", Read) => list::objects_v1;
     POST Bucket DeleteObjects by ["delete"]
-        lacks [CHECKSUMS, ETAGS, DATES]
+        lacks [ETAGS, DATES]
         ("s3:DeleteObject", Write) => delete::many;
 
     POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => form::post;
@@ -188,14 +181,12 @@ pub(super) static OPERATIONS: &[Row] = operations! {
     GET Object GetObjectAcl by ["acl"] takes ["versionId"], ("s3:GetObjectAcl", Read) => acl::get_object;
     PUT Object PutObjectAcl by ["acl"]
         takes ["versionId"],
-        lacks [CHECKSUMS]
         ("s3:PutObjectAcl", Write) => acl::put_object;
     GET Object GetObjectTagging by ["tagging"]
         takes ["versionId"],
         ("s3:GetObjectTagging", Read) => tags::get;
     PUT Object PutObjectTagging by ["tagging"]
         takes ["versionId"],
-        lacks [CHECKSUMS]
         ("s3:PutObjectTagging", Write) => tags::put;
     DELETE Object DeleteObjectTagging by ["tagging"]
         takes ["versionId"],
@@ -205,14 +196,12 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         ("s3:GetObjectRetention", Read) => lock::get_retention;
     PUT Object PutObjectRetention by ["retention"]
         takes ["versionId"],
-        lacks [CHECKSUMS]
         ("s3:PutObjectRetention", Write) => lock::put_retention;
     GET Object GetObjectLegalHold by ["legal-hold"]
         takes ["versionId"],
         ("s3:GetObjectLegalHold", Read) => lock::get_hold;
     PUT Object PutObjectLegalHold by ["legal-hold"]
         takes ["versionId"],
-        lacks [CHECKSUMS]
         ("s3:PutObjectLegalHold", Write) => lock::put_hold;
     GET Object GetObjectAttributes by ["attributes"]
         takes ["versionId"],
@@ -224,26 +213,26 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         lacks [CUSTOMER_KEY, SOURCE, ETAGS, DATES]
         ("s3:PutObject", Write) => copy::part;
     PUT Object UploadPart by ["partNumber", "uploadId"]
-        lacks [CUSTOMER_KEY, RANGE, CHECKSUMS, ETAGS, DATES]
+        lacks [CUSTOMER_KEY, RANGE, ETAGS, DATES]
         ("s3:PutObject", Write) => multipart::put_part;
     PUT Object CopyObject with "x-amz-copy-source"
         lacks [KEEPING, SOURCE, DATES]
         ("s3:PutObject", Write) => copy::object;
     PUT Object PutObject
-        lacks [KEEPING, RANGE, OFFSET, CHECKSUMS, DATES]
+        lacks [KEEPING, RANGE, OFFSET, DATES]
         ("s3:PutObject", Write) => put::object;
     POST Object CreateMultipartUpload by ["uploads"]
         lacks [KEEPING, ETAGS, DATES]
         ("s3:PutObject", Write) => multipart::create;
     POST Object CompleteMultipartUpload by ["uploadId"]
-        lacks [CUSTOMER_KEY, CHECKSUMS, DATES]
+        lacks [CUSTOMER_KEY, DATES]
         ("s3:PutObject", Write) => multipart::complete;
     DELETE Object AbortMultipartUpload by ["uploadId"]
         lacks [ETAGS, DATES, OTHER_CONDITIONS]
         ("s3:AbortMultipartUpload", Write) => multipart::abort;
     DELETE Object DeleteObject
         takes ["versionId"],
-        lacks [ABSENCE, DATES, OTHER_CONDITIONS]
+        lacks [ABSENCE, DATES]
         ("s3:DeleteObject", Write) => delete::one;
 };
 
@@ -254,7 +243,6 @@ const fn of_setting(
     (action, right): (&'static str, Right),
     function: Function,
 ) -> Row {
-    let lacks: &[&[Lacking]] = &[CHECKSUMS];
     let operation = Operation {
         name,
         method,
@@ -262,7 +250,7 @@ const fn of_setting(
         selected_by,
         with: &[],
         takes: &[],
-        lacks,
+        lacks: &[],
         action,
         caller: Who::Right(right),
     };

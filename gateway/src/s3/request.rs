@@ -6,7 +6,9 @@ use super::operation::Operation;
 use super::{checksum, condition};
 use crate::auth::payload::{self, Payload, TrailerSink};
 use crate::auth::{AuthError, Caller};
-use crate::domain::{Body, BodyChecks, Condition, DomainError, Expected, Mark, Precondition, VersionName};
+use crate::domain::{
+    self, Body, BodyChecks, Condition, DomainError, Expected, Mark, Precondition, VersionName,
+};
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
 use base64::Engine as _;
@@ -218,7 +220,7 @@ impl S3Request {
             return Err(DomainError::BadDigest.into());
         }
         if let Some(request) = sum.request {
-            let found = checksum::digest(request.algorithm, &data);
+            let found = domain::digest(request.algorithm, &data);
             let expected = match request.expected {
                 Expected::Value(value) => value,
                 Expected::Trailer(slot) => slot.get().cloned().ok_or(DomainError::MissingTrailer)?,

@@ -244,10 +244,10 @@ impl LifecycleRule {
         is_due || says == Some(true) && self.is_about(marker)
     }
 
-    fn aborts(&self, upload: &Aged<'_>, now_ms: u64) -> bool {
-        self.abort_incomplete_multipart_upload.is_some_and(|abort| {
-            self.is_about(upload) && after_days(upload.since_ms, abort.days_after_initiation) <= now_ms
-        })
+    /// When an unfinished upload is aborted, in milliseconds since the epoch.
+    fn aborts_ms(&self, upload: &Aged<'_>) -> Option<u64> {
+        let abort = self.abort_incomplete_multipart_upload.filter(|_| self.is_about(upload))?;
+        Some(after_days(upload.since_ms, abort.days_after_initiation))
     }
 }
 
@@ -273,9 +273,15 @@ impl Lifecycle {
         self.rules.iter().any(|rule| rule.drops_marker(marker, now_ms))
     }
 
+    /// The rule that aborts an unfinished upload first, and when.
+    pub fn first_to_abort(&self, upload: &Aged<'_>) -> Option<(u64, &LifecycleRule)> {
+        let dated = self.rules.iter().filter_map(|rule| Some((rule.aborts_ms(upload)?, rule)));
+        dated.min_by_key(|(when, _)| *when)
+    }
+
     /// Whether an upload that nobody finished is aborted now.
     pub fn aborts(&self, upload: &Aged<'_>, now_ms: u64) -> bool {
-        self.rules.iter().any(|rule| rule.aborts(upload, now_ms))
+        self.first_to_abort(upload).is_some_and(|(when, _)| when <= now_ms)
     }
 
     /// Whether any rule aborts uploads.

@@ -1,6 +1,6 @@
 //! GetObjectAttributes.
 
-use super::{Context, set, write_checksum, xml_response};
+use super::{Context, set, xml_response};
 use crate::domain::{Bucket, ObjectHead};
 use crate::http::date;
 use crate::s3::error::{Code, S3Error, S3Result};
@@ -64,10 +64,11 @@ fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
         // Without quotes here, alone of all places.
         xml.text("ETag", &version.etag);
     }
-    if wanted.contains(&"Checksum") && head.checksum().is_some() {
-        xml.open("Checksum");
-        write_checksum(&mut xml, head.checksum(), parts.len());
-        xml.close("Checksum");
+    let sum = head.checksum();
+    if let Some(sum) = sum.as_ref().filter(|_| wanted.contains(&"Checksum")) {
+        // S3 omits the `-N` of a composite checksum here, and only here.
+        xml.open("Checksum").text(checksum::element(sum.algorithm), &checksum::encode(&sum.value));
+        xml.text("ChecksumType", checksum::kind_name(sum.kind)).close("Checksum");
     }
     if wanted.contains(&"ObjectParts") && !parts.is_empty() {
         let mut left = parts.iter().filter(|p| u64::from(p.number) > page.after).peekable();
@@ -76,17 +77,17 @@ fn document(head: &ObjectHead, wanted: &[&str], page: &Page) -> XmlWriter {
         let mut last = None;
         for part in left.by_ref().take(page.max) {
             xml.open("Part");
-            if let (Some(sum), Some(value)) = (head.checksum(), &part.checksum) {
+            if let (Some(sum), Some(value)) = (&sum, &part.checksum) {
                 xml.text(checksum::element(sum.algorithm), &checksum::encode(value));
             }
             xml.value("PartNumber", part.number).value("Size", part.size).close("Part");
             last = Some(part.number);
         }
-        let truncated = left.peek().is_some();
-        if let Some(last) = last.filter(|_| truncated) {
+        // Also on the last page, as in S3: minio-go recognizes that page by comparing the marker with the number of parts.
+        if let Some(last) = last {
             xml.value("NextPartNumberMarker", last);
         }
-        xml.value("IsTruncated", truncated).close("ObjectParts");
+        xml.value("IsTruncated", left.peek().is_some()).close("ObjectParts");
     }
     if wanted.contains(&"StorageClass") {
         xml.text("StorageClass", "STANDARD");

@@ -1,7 +1,7 @@
 //! What the functions of operations work on, and what they have in common.
 
 use crate::auth::{ACCOUNT, AuthError};
-use crate::domain::{Bucket, DomainError, Gateway, Keeps, ObjectHead, Room, Standing, VersionName};
+use crate::domain::{Bucket, Checksum, DomainError, Gateway, Keeps, ObjectHead, Room, Standing, VersionName};
 use crate::front::RequestFacts;
 use crate::http::body::ResponseBody;
 use crate::limits::{CONTROL_TOLD, IN_LINE_BYTES};
@@ -14,7 +14,6 @@ use crate::s3::{S3Config, S3Response, checksum};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::Wish;
-use hayloft_common::schema::Checksum;
 use hayloft_common::schema::setting::Permission;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use std::sync::Arc;

@@ -1,7 +1,10 @@
 //! CopyObject and UploadPartCopy: the source is read by its own conditions and rights.
 
 use super::get::conditions;
-use super::{Context, acl, lock, set, set_new_version, snapshot, tags, write_checksum, xml_response};
+use super::{
+    Context, acl, lifecycle, lock, set, set_expiry, set_new_version, snapshot, tags, write_checksum,
+    xml_response,
+};
 use crate::access::Answer;
 use crate::domain::{Bucket, CopyObject, DomainError, Keeps, ObjectHead, Right, UploadRef, VersionName};
 use crate::front::{self, Action, RequestFacts};
@@ -104,15 +107,10 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     let replace = replaces(&cx, "x-amz-metadata-directive")?;
     let replace_tags = replaces(&cx, "x-amz-tagging-directive")?;
     let request = &cx.request;
-    let wanted = match request.header("x-amz-checksum-algorithm")? {
-        None => None,
-        Some(name) => Some(
-            checksum::by_name(name)
-                .ok_or_else(|| S3Error::not_implemented(format_args!("the checksum algorithm `{name}`")))?,
-        ),
-    };
+    let wanted = request.header("x-amz-checksum-algorithm")?.map(checksum::parse_algorithm).transpose()?;
     let redirect = headers::redirect(&request.headers)?;
-    let replaced = if replace { Some(headers::to_store(&request.headers)?) } else { None };
+    // S3 enforces the limits on metadata even when the directive leaves it unused.
+    let replaced = Some(headers::to_store(&request.headers)?).filter(|_| replace);
     let condition = request.condition()?;
     let (source_bucket, source, head) = open_source(&cx).await?;
     let is_latest = source.version.is_none() && snapshot::split(&source.bucket).1.is_none();
@@ -130,7 +128,10 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     acl::add(&cx, &mut stored).await?;
     tags::copy(&cx, replace_tags, head.headers(), &mut stored)?;
     lock::add(&cx, &bucket, &mut stored).await?;
-    let copy = CopyObject { bucket, key, headers: Some(stored), checksum: wanted };
+    // A copy has a full-object checksum, even if the source's is composite.
+    let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
+    let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
+    let copy = CopyObject { bucket, key, headers: Some(stored), checksum: algorithm };
     let done = cx.gateway.objects.copy_if(&head, copy, condition).await?;
     let mut xml = XmlWriter::with_root("CopyObjectResult");
     xml.text("LastModified", &date::iso(done.modified_ms)).etag(&done.etag);
@@ -139,6 +140,9 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     xml.close("CopyObjectResult");
     let mut response = xml_response(xml);
     set_new_version(response.headers_mut(), done.version);
+    let written = (done.size, done.modified_ms);
+    let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
+    set_expiry(response.headers_mut(), expiry.as_deref());
     tell_source(&cx, &mut response, &source_bucket, &head).await?;
     Ok(response)
 }

@@ -5,9 +5,9 @@ use crate::access::Answer;
 use crate::domain::{Bucket, DeleteOutcome, Deletion, DomainError, Right};
 use crate::front::{self, RequestFacts};
 use crate::rows;
-use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::{self, DeletedObject, XmlWriter};
+use crate::s3::{S3Response, condition};
 use http::StatusCode;
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use std::sync::Arc;
 const MAX_BODY: usize = 8 << 20;
 
 pub(in crate::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let (version, condition) = (cx.request.version()?, cx.request.condition()?);
+    let version = cx.request.version()?;
+    let condition = condition::of_delete(&cx.request.headers)?.map(|holds| cx.request.with_call(holds));
     let key = cx.object_key()?;
     let deletion = Deletion { key: key.to_owned(), version, condition, bypass: lock::bypasses(&cx, key)? };
     let deleted = cx.gateway.objects.remove(&bucket, deletion).await?;

@@ -7,11 +7,10 @@ use crate::http::conditional::{Conditions, Verdict};
 use crate::http::date;
 use crate::http::query::Query;
 use crate::http::range::{self, ByteRange, RangeSpec};
-use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
 use crate::s3::headers::{date_of, text_of, to_answer};
+use crate::s3::{S3Response, checksum};
 use futures::StreamExt as _;
-use hayloft_common::schema::{Checksum, ChecksumKind};
 use http::header::CONTENT_RANGE;
 use http::{HeaderMap, Response, StatusCode};
 use std::borrow::Cow;
@@ -191,7 +190,7 @@ fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteR
     let Some(detail) = &head.version.detail else { return };
     let whole = range.is_none_or(|r| r.len() == head.version.size);
     if whole && head.part.is_none_or(|p| p.count == 0) {
-        return set_checksum(headers, head.checksum(), detail.parts.len());
+        return set_checksum(headers, head.checksum().as_ref(), detail.parts.len());
     }
     let Some(view) = head.part else { return };
     let part = detail.parts.iter().find(|p| p.number == view.number).or_else(|| {
@@ -199,13 +198,7 @@ fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteR
         detail.parts.get(usize::from(view.number).wrapping_sub(1))
     });
     if let (Some(sum), Some(value)) = (head.checksum(), part.and_then(|p| p.checksum.as_ref())) {
-        let part_sum =
-            Checksum { algorithm: sum.algorithm, kind: ChecksumKind::FullObject, value: value.to_vec() };
-        set(
-            headers,
-            crate::s3::checksum::header(sum.algorithm),
-            &crate::s3::checksum::encode(&part_sum.value),
-        );
-        set(headers, "x-amz-checksum-type", crate::s3::checksum::kind_name(sum.kind));
+        set(headers, checksum::header(sum.algorithm), &checksum::encode(value));
+        set(headers, "x-amz-checksum-type", checksum::kind_name(sum.kind));
     }
 }

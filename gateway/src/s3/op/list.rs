@@ -2,8 +2,8 @@
 
 use super::{Context, write_owner, xml_response};
 use crate::domain::{
-    Bucket, ListRequest, ListStart, ListUploads, ListVersions, Listed, Listing, ObjectEntry, UploadEntry,
-    UploadStart, VersionEntry, VersionStart,
+    Bucket, ChecksumAlgorithm, ListRequest, ListStart, ListUploads, ListVersions, Listed, Listing,
+    ObjectEntry, UploadEntry, UploadStart, VersionEntry, VersionStart,
 };
 use crate::http::{date, percent};
 use crate::s3::error::{S3Error, S3Result};
@@ -91,7 +91,7 @@ impl Page {
             .etag(&version.etag)
             .value("Size", version.size);
         if let Some((algorithm, kind)) = version.checksum {
-            xml.text("ChecksumAlgorithm", checksum::name(algorithm));
+            xml.text("ChecksumAlgorithm", ChecksumAlgorithm::from(algorithm).name());
             xml.text("ChecksumType", checksum::kind_name(kind));
         }
         if let Some(request) = owner {
@@ -253,13 +253,28 @@ pub(in crate::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3Result
     Ok(xml_response(xml))
 }
 
+/// The `Initiator` and `Owner` of an upload: the key that created it, or the caller if that is not recorded.
+pub(super) fn write_initiator(xml: &mut XmlWriter, upload: &UploadEntry, request: &S3Request) {
+    for element in ["Initiator", "Owner"] {
+        // Anonymous callers are not told the ids of access keys.
+        match upload.initiator.as_ref().filter(|_| request.caller.key.is_some()) {
+            Some(initiator) => {
+                xml.open(element)
+                    .text("ID", &initiator.id)
+                    .text("DisplayName", &initiator.name)
+                    .close(element);
+            }
+            None => write_owner(xml, element, request),
+        }
+    }
+}
+
 fn write_upload(xml: &mut XmlWriter, page: &Page, entry: &UploadEntry, request: &S3Request) {
     xml.open("Upload").text("Key", &page.name(&entry.key)).text("UploadId", &entry.upload.to_string());
-    write_owner(xml, "Initiator", request);
-    write_owner(xml, "Owner", request);
+    write_initiator(xml, entry, request);
     xml.text("StorageClass", "STANDARD").text("Initiated", &date::iso(entry.created_ms));
     if let Some((algorithm, kind)) = entry.checksum {
-        xml.text("ChecksumAlgorithm", checksum::name(algorithm));
+        xml.text("ChecksumAlgorithm", algorithm.name());
         xml.text("ChecksumType", checksum::kind_name(kind));
     }
     xml.close("Upload");

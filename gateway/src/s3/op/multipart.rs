@@ -1,20 +1,23 @@
 //! Multipart uploads: create, put a part, list parts, complete, abort.
 
+use super::list::write_initiator;
 use super::put::{StillMay, with_body};
 use super::{
-    Context, acl, empty, lock, set_checksum, set_etag, set_new_version, tags, write_checksum, write_owner,
-    xml_response,
+    Context, acl, empty, lifecycle, lock, owner, set_checksum, set_etag, set_expiry, set_new_version, tags,
+    write_checksum, xml_response,
 };
 use crate::domain::{
-    Bucket, CompleteUpload, CreateUpload, DomainError, NamedPart, USUAL_CHECKSUM, UploadRef,
+    Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, Initiator, NamedPart, PutDone,
+    UploadRef,
 };
 use crate::http::{date, percent};
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::{self, CompletedPart, XmlWriter};
 use crate::s3::{S3Response, checksum, headers};
 use hayloft_common::limits::MAX_PARTS;
-use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind};
-use http::StatusCode;
+use hayloft_common::schema::ChecksumKind;
+use hayloft_common::schema::setting::{Aged, Lifecycle};
+use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
 
 /// Longest body of CompleteMultipartUpload: 10,000 parts with their checksums.
@@ -33,8 +36,11 @@ pub(in crate::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     acl::add(&cx, &mut stored).await?;
     tags::add(&cx, &mut stored)?;
     lock::add(&cx, &bucket, &mut stored).await?;
+    let (id, name) = owner(request);
+    Initiator { id: id.to_owned(), name: name.to_owned() }.add_to(&mut stored);
     let sum = checksum::of_upload(&request.headers)?;
-    let upload = CreateUpload { bucket, key: key.clone(), headers: stored, checksum: sum };
+    let rules = lifecycle::of(&cx.gateway, &bucket).await?;
+    let upload = CreateUpload { bucket: bucket.clone(), key: key.clone(), headers: stored, checksum: sum };
     let upload = cx.gateway.objects.create_upload(upload).await?;
     let mut xml = XmlWriter::with_root("InitiateMultipartUploadResult");
     xml.text("Bucket", &request.bucket).text("Key", &key).text("UploadId", &upload.to_string());
@@ -42,10 +48,20 @@ pub(in crate::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     let mut response = xml_response(xml);
     if let Some((algorithm, kind)) = sum {
         let headers = response.headers_mut();
-        super::set(headers, "x-amz-checksum-algorithm", checksum::name(algorithm));
+        super::set(headers, "x-amz-checksum-algorithm", algorithm.name());
         super::set(headers, "x-amz-checksum-type", checksum::kind_name(kind));
     }
+    set_abort_rule(response.headers_mut(), rules.as_ref(), &UploadRef { bucket, key, upload });
     Ok(response)
+}
+
+/// Says when a lifecycle rule will abort the upload, and which.
+fn set_abort_rule(headers: &mut HeaderMap, rules: Option<&Lifecycle>, upload: &UploadRef) {
+    let aged = Aged { key: &upload.key, size: 0, tags: None, since_ms: upload.created_ms() };
+    if let Some((when, rule)) = rules.and_then(|rules| rules.first_to_abort(&aged)) {
+        super::set(headers, "x-amz-abort-date", &date::http(when));
+        super::set(headers, "x-amz-abort-rule-id", rule.id.as_deref().unwrap_or_default());
+    }
 }
 
 pub(in crate::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -79,15 +95,14 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
     if url {
         xml.text("EncodingType", "url");
     }
-    write_owner(&mut xml, "Initiator", request);
-    write_owner(&mut xml, "Owner", request);
+    write_initiator(&mut xml, &listing.upload, request);
     xml.text("StorageClass", "STANDARD").value("PartNumberMarker", after);
     if let Some(next) = listing.next {
         xml.value("NextPartNumberMarker", next);
     }
     xml.value("MaxParts", max).value("IsTruncated", listing.next.is_some());
     if let Some((algorithm, kind)) = listing.upload.checksum {
-        xml.text("ChecksumAlgorithm", checksum::name(algorithm));
+        xml.text("ChecksumAlgorithm", algorithm.name());
         xml.text("ChecksumType", checksum::kind_name(kind));
     }
     for part in &listing.parts {
@@ -102,13 +117,16 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
         xml.close("Part");
     }
     xml.close("ListPartsResult");
-    Ok(xml_response(xml))
+    let mut response = xml_response(xml);
+    let rules = lifecycle::of(&cx.gateway, &target.bucket).await?;
+    set_abort_rule(response.headers_mut(), rules.as_ref(), &target);
+    Ok(response)
 }
 
 pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let target = target(&cx, bucket)?;
     let condition = cx.request.condition()?;
-    let mut expected = expected_checksum(&cx)?;
+    let expected = checksum::of_complete(&cx.request.headers)?;
     let kind = checksum::kind_header(&cx.request.headers)?;
     let size = match cx.request.header("x-amz-mp-object-size")? {
         None => None,
@@ -118,18 +136,19 @@ pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3R
         ),
     };
     // The checksum header is the object's, not the body's: keep it from being checked against the body.
-    for algorithm in checksum::ALL {
+    for algorithm in ChecksumAlgorithm::ALL {
         cx.request.headers.remove(checksum::header(algorithm));
     }
     let parts = xml::parse_complete(&cx.read_xml(MAX_BODY, false).await?)?;
     let named = parts.iter().find_map(|p| p.checksum.as_ref()).map(|(algorithm, _)| *algorithm);
-    if expected.is_some() || named.is_some() || kind.is_some() {
-        check_upload(&cx, &target, (&mut expected, named), kind).await?;
+    if named.is_some() || kind.is_some() {
+        check_upload(&cx, &target, named, kind).await?;
     }
     let parts = parts.into_iter().map(|part| named_part(part, named)).collect::<S3Result<Vec<_>>>()?;
     let count = parts.len();
-    let upload = CompleteUpload { target, parts, checksum: expected.map(|expected| expected.digest), size };
-    let key = upload.target.key.clone();
+    let upload = CompleteUpload { target, parts, checksum: expected, size };
+    let UploadRef { bucket, key, .. } = upload.target.clone();
+    let rules = lifecycle::of(&cx.gateway, &bucket).await?;
     let done = cx.gateway.objects.complete_upload_if(upload, condition).await?;
     let mut xml = XmlWriter::with_root("CompleteMultipartUploadResult");
     xml.text("Location", &cx.request.url).text("Bucket", &cx.request.bucket).text("Key", &key);
@@ -139,31 +158,36 @@ pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3R
     let mut response = xml_response(xml);
     set_checksum(response.headers_mut(), done.checksum.as_ref(), count);
     set_new_version(response.headers_mut(), done.version);
+    if let Some(rules) = rules {
+        set_expiry(response.headers_mut(), expiry(&cx, &rules, &bucket, &key, &done).await.as_deref());
+    }
     Ok(response)
 }
 
-/// The checksum that the whole object is to have.
-struct Wanted {
-    algorithm: ChecksumAlgorithm,
-    digest: Vec<u8>,
-    /// With `-N` behind it: of the checksums of N parts.
-    is_composite: bool,
+/// The `x-amz-expiration` of a completed upload.
+async fn expiry(
+    cx: &Context,
+    rules: &Lifecycle,
+    bucket: &Bucket,
+    key: &str,
+    done: &PutDone,
+) -> Option<String> {
+    let written = (done.size, done.modified_ms);
+    if !rules.has_tags() {
+        return lifecycle::expiry(rules, key, written, &[]);
+    }
+    // The tags came with CreateMultipartUpload. The object is stored by now, so a failure to read them must not fail the request.
+    let head = cx.gateway.objects.head_version(bucket, key, Some(done.version), None).await;
+    let head =
+        head.inspect_err(|error| tracing::warn!(%error, "x-amz-expiration omitted: cannot read the tags"));
+    lifecycle::expiry(rules, key, written, head.ok()?.headers())
 }
 
-fn expected_checksum(cx: &Context) -> S3Result<Option<Wanted>> {
-    let Some((algorithm, text)) = checksum::header_value(&cx.request.headers)? else { return Ok(None) };
-    let digest = text.split('-').next().and_then(|t| checksum::decode(algorithm, t)).ok_or_else(|| {
-        let name = checksum::header(algorithm);
-        S3Error::new(Code::InvalidRequest, format!("Value for {name} header is invalid."))
-    })?;
-    Ok(Some(Wanted { algorithm, digest, is_composite: text.contains('-') }))
-}
-
-/// Refuses checksums of another kind than the upload's. One of all bytes says nothing where the parts' are summed up.
+/// Refuses a checksum type, or part checksums of an algorithm, that differ from the upload's.
 async fn check_upload(
     cx: &Context,
     target: &UploadRef,
-    (whole, of_parts): (&mut Option<Wanted>, Option<ChecksumAlgorithm>),
+    of_parts: Option<ChecksumAlgorithm>,
     kind: Option<ChecksumKind>,
 ) -> S3Result<()> {
     let found = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
@@ -178,18 +202,9 @@ async fn check_upload(
     if kind.is_some() && kind != found.map(|f| f.1) {
         return mismatch(Code::BadDigest, "type");
     }
-    if found.is_some_and(|(_, kind)| kind == ChecksumKind::Composite)
-        && whole.as_ref().is_some_and(|w| !w.is_composite)
-    {
-        *whole = None;
-    }
     // An upload begun without a checksum may still have parts with one (SDKs add it unasked): those named for the
     // parts are then compared with what each part came with.
-    let (of_whole, of_upload) = (whole.as_ref().map(|w| w.algorithm), found.map(|f| f.0));
-    let is_usual = of_upload.is_none() && of_whole == Some(USUAL_CHECKSUM);
-    if (of_whole.is_some() && of_whole != of_upload && !is_usual)
-        || (of_upload.is_some() && of_parts.is_some_and(|a| of_upload != Some(a)))
-    {
+    if found.zip(of_parts).is_some_and(|((of_upload, _), of_parts)| of_upload != of_parts) {
         return mismatch(Code::InvalidRequest, "algorithm");
     }
     Ok(())

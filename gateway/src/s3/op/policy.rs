@@ -62,8 +62,7 @@ pub(in crate::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<
 
 pub(in crate::s3) async fn status(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let rules = cx.gateway.control.read_settings(bucket.id()).await?.rules()?;
-    let is_public = rules.has_public_policy().ok_or_else(|| none(&bucket))?;
     let mut xml = XmlWriter::with_root("PolicyStatus");
-    xml.value("IsPublic", is_public).close("PolicyStatus");
+    xml.value("IsPublic", rules.is_public()).close("PolicyStatus");
     Ok(xml_response(xml))
 }

@@ -2,11 +2,10 @@
 //! that asks for something we don't know is an error, never dropped.
 
 use super::reader::{Element, parse};
-use crate::domain::{Precondition, VersionName};
+use crate::domain::{ChecksumAlgorithm, Precondition, VersionName};
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::{checksum, condition};
 use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PARTS};
-use hayloft_common::schema::ChecksumAlgorithm;
 
 /// DeleteObjects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,13 +56,8 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
     };
     let mut objects = Vec::new();
     for object in root.children.iter().filter(|c| c.name == "Object") {
-        match object.unknown_child(&["Key", "VersionId", "ETag"]) {
-            // Of directory buckets only, in S3 too.
-            Some(name @ ("LastModifiedTime" | "Size")) => {
-                return Err(S3Error::not_implemented(format_args!("deletes on the condition of {name}")));
-            }
-            Some(name) => return Err(S3Error::malformed_xml(format!("unknown element {name}"))),
-            None => {}
+        if let Some(name) = object.unknown_child(&["Key", "VersionId", "ETag", "Size", "LastModifiedTime"]) {
+            return Err(S3Error::malformed_xml(format!("unknown element {name}")));
         }
         let version = match object.child_text("VersionId").map(str::trim) {
             Some("") => None,
@@ -78,14 +72,14 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
         };
         let key =
             object.child_text("Key").ok_or_else(|| S3Error::malformed_xml("an Object has no single Key"))?;
-        let condition = match object.child_text("ETag").map(str::trim) {
-            Some("") => return Err(S3Error::malformed_xml("an ETag is empty")),
-            Some(etag) => Some(condition::of_etag(etag)?),
-            None if object.children.iter().any(|c| c.name == "ETag") => {
-                return Err(S3Error::malformed_xml("an Object has several ETags"));
+        let field = |name: &str| match object.child_text(name).map(str::trim) {
+            Some("") => Err(S3Error::malformed_xml(format!("an Object has an empty {name}"))),
+            None if object.children.iter().any(|c| c.name == name) => {
+                Err(S3Error::malformed_xml(format!("an Object has no single {name}")))
             }
-            None => None,
+            text => Ok(text),
         };
+        let condition = condition::of_entry(field("ETag")?, field("Size")?, field("LastModifiedTime")?)?;
         objects.push(DeletedObject { key: key.to_owned(), version, holds: condition });
     }
     if objects.is_empty() || objects.len() > MAX_LIST_PAGE {
@@ -121,7 +115,7 @@ fn completed_part(part: &Element) -> S3Result<CompletedPart> {
         let algorithm = child
             .name
             .strip_prefix("Checksum")
-            .and_then(checksum::by_name)
+            .and_then(ChecksumAlgorithm::by_name)
             .ok_or_else(|| S3Error::malformed_xml(format!("unknown element {}", child.name)))?;
         let digest = checksum::decode(algorithm, child.text.trim())
             .ok_or_else(|| S3Error::malformed_xml(format!("{} is malformed", child.name)))?;
@@ -166,7 +160,7 @@ mod tests {
                 "<Delete><Object><Key>a</Key><ETag>x</ETag><ETag>y</ETag></Object></Delete>",
                 Code::MalformedXML,
             ),
-            ("<Delete><Object><Key>a</Key><Size>1</Size></Object></Delete>", Code::NotImplemented),
+            ("<Delete><Object><Key>a</Key><Size>x</Size></Object></Delete>", Code::InvalidArgument),
             ("<Delete><Object><Key>a</Key><VersionId>1</VersionId></Object></Delete>", Code::InvalidArgument),
         ] {
             assert_eq!(parse_delete(xml.as_bytes()).unwrap_err().code, code, "{xml}");

@@ -1,0 +1,143 @@
+//! The entries of one DeleteObjects request that name the same key.
+//!
+//! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
+//! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
+
+use super::Objects;
+use super::displace::{if_locked, kept_row};
+use super::row::{check_key, object_row, read_object};
+use super::types::{Deleted, Deletion, VersionName};
+use super::version::{born, is_named, write_rows};
+use crate::control::types::Bucket;
+use crate::error::DomainError;
+use crate::limits::MAX_OUTDATED_TRIES;
+use crate::rows::all;
+use crate::rows::compare_and_set::ConditionalWrite;
+use hayloft_common::schema::setting::Snapshots;
+use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
+use std::iter;
+
+/// Versions deleted by one write. Their rows are held in memory, and are written back if the write has to be withdrawn.
+const VERSIONS_PER_WRITE: usize = 32;
+
+/// A deletion and its position in the request.
+pub(super) type Entry<'a> = (usize, &'a Deletion);
+
+impl Objects {
+    /// Runs the deletions of one key. Returns the result of each with its position.
+    pub(super) async fn remove_of_key(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        mut entries: Vec<Entry<'_>>,
+    ) -> Vec<(usize, Result<Deleted, DomainError>)> {
+        // An entry without a version acts on whatever is current, so then the order of the request matters.
+        let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
+        if may_reorder {
+            // Oldest first: no version becomes current only to be deleted next.
+            entries.sort_by_key(|(_, entry)| match entry.version {
+                Some(VersionName::Kept(id)) => Some(id),
+                _ => None,
+            });
+        }
+        let mut results = Vec::with_capacity(entries.len());
+        for chunk in entries.chunks(VERSIONS_PER_WRITE) {
+            let unconditional = chunk.iter().filter(|(_, entry)| may_reorder && entry.condition.is_none());
+            let mut names: Vec<VersionName> = unconditional.filter_map(|(_, entry)| entry.version).collect();
+            // The version `null` may have no row of its own.
+            names.retain(|name| *name != VersionName::Null);
+            names.dedup();
+            let removed = self.remove_noncurrent(bucket, key, &names).await;
+            for (position, entry) in chunk {
+                let name = entry.version.filter(|name| entry.condition.is_none() && names.contains(name));
+                let done = match (name, &removed) {
+                    (Some(_), Err(error)) => Some(Err(error.clone())),
+                    (Some(name), Ok(rows)) => {
+                        let mut versions = rows.iter().filter_map(ObjectRow::live);
+                        let version = versions.find(|version| is_named(version, name));
+                        version.map(|version| Ok(Deleted { marker: version.is_marker().then_some(name) }))
+                    }
+                    (None, _) => None,
+                };
+                let result = match done {
+                    Some(result) => result,
+                    None => self.remove(bucket, (*entry).clone()).await,
+                };
+                results.push((*position, result));
+            }
+        }
+        results
+    }
+
+    /// Deletes, in one write, those of the named versions that are neither the latest nor protected. Returns their former rows;
+    /// the caller deletes the others one by one.
+    async fn remove_noncurrent(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        names: &[VersionName],
+    ) -> Result<Vec<ObjectRow>, DomainError> {
+        if names.len() < 2 {
+            return Ok(Vec::new());
+        }
+        check_key(key)?;
+        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
+        let mut tried: Option<Vec<ObjectRow>> = None;
+        for _ in 0..MAX_OUTDATED_TRIES {
+            if write.ready().await? {
+                return Ok(tried.unwrap_or_default());
+            }
+            let (versions, refusal) = match self.removable(bucket, key, names, &mut write).await {
+                Ok(versions) => (versions, None),
+                Err(error) => (Vec::new(), Some(error)),
+            };
+            // After another writer came in between, fewer versions may qualify, and only giving up withdraws the tombstones that
+            // the first try left on some nodes. So there is no second try.
+            if versions.is_empty() || tried.is_some() {
+                if write.give_up().await? {
+                    return refusal.map_or(Ok(Vec::new()), Err);
+                }
+                continue;
+            }
+            let stamp = write.stamp();
+            let unchanged = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
+            let ended =
+                versions.iter().map(|row| kept_row(bucket, key, row.slot, stamp, ObjectState::Tombstone));
+            let rows: Vec<_> = iter::once(object_row(bucket, key, stamp, unchanged)).chain(ended).collect();
+            if write_rows(&mut write, &rows).await? {
+                return Ok(versions);
+            }
+            tried = Some(versions);
+        }
+        Err(write.gave_up())
+    }
+
+    /// The rows of the named versions whose deletion leaves the current object as it is, and that no lock or snapshot can protect.
+    /// They are read under `write`, so no lock can be set on them unnoticed.
+    async fn removable(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        names: &[VersionName],
+        write: &mut ConditionalWrite,
+    ) -> Result<Vec<ObjectRow>, DomainError> {
+        let current = write.row();
+        let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
+        let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
+        write.withdraw(stored.clone());
+        // Read anew: another gateway may have taken a snapshot just now.
+        let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
+        if snapshots.is_some_and(|snapshots| !snapshots.snapshots.is_empty()) {
+            return Ok(Vec::new());
+        }
+        let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {
+            Some(born(object))
+        } else {
+            let newest = self.newest_left(bucket, key, write, None).await?;
+            newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).map(born)
+        };
+        let is_noncurrent = |version: &ObjectVersion| latest.is_some_and(|latest| born(version) < latest);
+        stored.retain(|row| row.live().is_some_and(is_noncurrent) && if_locked(row).is_none());
+        Ok(stored)
+    }
+}
