@@ -12,7 +12,7 @@
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh upgrade    builds release 0.1, and upgrades a cluster that works on from it, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs Go
-#   deploy/scripts/test.sh apps       OpenTofu, Ansible and Iceberg; needs Go
+#   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     a move from the real Garage and MinIO, which it builds; needs Go
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
 set -euo pipefail
@@ -134,6 +134,22 @@ released() {
         --profile quick --no-default-features --locked --bins -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
 }
 
+# Finds OpenTofu on PATH and its AWS provider in HAYLOFT_TOFU_PLUGINS; installs from conda-forge into $1 if either is missing.
+opentofu() {
+    HAYLOFT_TOFU=$(command -v tofu || true)
+    if [ -z "$HAYLOFT_TOFU" ] || [ -z "${HAYLOFT_TOFU_PLUGINS:-}" ]; then
+        if [ ! -x "$1/bin/tofu" ]; then
+            if ! command -v micromamba >/dev/null; then
+                echo "install micromamba, or put tofu on PATH and set HAYLOFT_TOFU_PLUGINS to a mirror of the AWS provider" >&2
+                exit 1
+            fi
+            micromamba create --yes --quiet --prefix "$1" --channel conda-forge opentofu=1.11.5 terraform-provider-aws=6.46.0
+        fi
+        : "${HAYLOFT_TOFU:=$1/bin/tofu}" "${HAYLOFT_TOFU_PLUGINS:=$1/plugins}"
+    fi
+    export HAYLOFT_TOFU HAYLOFT_TOFU_PLUGINS
+}
+
 case $what in
 all) all "$@" ;;
 rust) tidy; build; rust_tests ;;
@@ -164,12 +180,7 @@ apps)
     apps=$PWD/target/apps
     [ -x "$apps/bin/python" ] || python3 -m venv "$apps"
     "$apps/bin/pip" install --quiet --disable-pip-version-check boto3 ansible==12.3.0 'pyiceberg[pyarrow,sql-sqlite,s3fs]==0.11.1'
-    if [ ! -x "$apps/bin/tofu" ]; then
-        # It replaces a package by its own, which Go does only for the module that it builds.
-        source=$(go mod download -json github.com/opentofu/opentofu@v1.12.6 | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
-        mkdir -p "$apps/opentofu" && cp -r --no-preserve=mode "$source/." "$apps/opentofu"
-        (cd "$apps/opentofu" && go build -o "$apps/bin/tofu" ./cmd/tofu)
-    fi
+    opentofu "$PWD/target/opentofu"
     HAYLOFT_APPS=$apps client_tests -k test_apps "$@"
     ;;
 moving)

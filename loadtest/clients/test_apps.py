@@ -8,8 +8,11 @@ from collections.abc import Iterator
 import pytest
 from conftest import Cluster, run, wait_for
 
-# A virtual environment with all of them.
+# A virtual environment with Ansible and Iceberg.
 APPS = os.environ.get("HAYLOFT_APPS")
+TOFU = os.environ.get("HAYLOFT_TOFU", "tofu")
+# A directory that holds the AWS provider in the layout of `tofu init -plugin-dir`.
+PLUGINS = os.environ.get("HAYLOFT_TOFU_PLUGINS")
 FILES = pathlib.Path(__file__).parent / "apps"
 
 pytestmark = pytest.mark.skipif(not APPS, reason="HAYLOFT_APPS is not set: deploy/scripts/test.sh apps")
@@ -26,9 +29,8 @@ def test_a_state_in_a_bucket_is_locked(home: Cluster, tmp_path: pathlib.Path) ->
     until = tmp_path / "until"
     env = {**home.env(), "AWS_ENDPOINT_URL_S3": home.s3["endpoints"][0], "TF_VAR_until": str(until)}
     (tmp_path / "main.tf").write_text((FILES / "main.tf").read_text())
-    tofu = f"{APPS}/bin/tofu"
-    run([tofu, "init"], env, cwd=tmp_path)
-    apply = [tofu, "apply", "-auto-approve", "-no-color"]
+    run([TOFU, "init"], env, cwd=tmp_path)
+    apply = [TOFU, "apply", "-auto-approve", "-no-color"]
     first = subprocess.Popen(apply, env=env, cwd=tmp_path, stdout=subprocess.DEVNULL)
     wait_for(lambda: "Contents" in home.client().list_objects_v2(Bucket="states"))
     second = subprocess.run(apply, env=env, cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -37,6 +39,20 @@ def test_a_state_in_a_bucket_is_locked(home: Cluster, tmp_path: pathlib.Path) ->
     assert first.wait(60) == 0
     run(apply, env, cwd=tmp_path)
     assert [o["Key"] for o in home.client().list_objects_v2(Bucket="states")["Contents"]] == ["infra/terraform.tfstate"]
+
+
+def test_the_aws_provider_manages_a_bucket(home: Cluster, tmp_path: pathlib.Path) -> None:
+    env = {**home.env(), "TF_VAR_endpoint": home.s3["endpoints"][0], "TF_CLI_ARGS": "-no-color"}
+    (tmp_path / "main.tf").write_text((FILES / "bucket.tf").read_text())
+    run([TOFU, "init", f"-plugin-dir={PLUGINS}"], env, cwd=tmp_path)
+    for team in ("web", "platform"):
+        env["TF_VAR_team"] = team
+        run([TOFU, "apply", "-auto-approve"], env, cwd=tmp_path)
+        assert home.client().get_bucket_tagging(Bucket="site")["TagSet"] == [{"Key": "team", "Value": team}]
+        # It exits with 2 if there is a difference.
+        run([TOFU, "plan", "-detailed-exitcode"], env, cwd=tmp_path)
+    run([TOFU, "destroy", "-auto-approve"], env, cwd=tmp_path)
+    assert "site" not in [bucket["Name"] for bucket in home.client().list_buckets()["Buckets"]]
 
 
 def test_ansibles_modules(home: Cluster, tmp_path: pathlib.Path) -> None:
