@@ -324,7 +324,7 @@ impl Objects {
         parts.truncate(max);
         let next = parts.last().filter(|_| more).map(|p| p.number);
         let upload = upload_entry(&open.row).ok_or_else(|| upload.missing())?;
-        Ok(PartListing { parts, next, upload })
+        Ok(PartListing { parts, next, upload, headers: open.headers })
     }
 
     /// Live parts with numbers in `numbers`, in order; stops when it has `enough`.

@@ -277,6 +277,8 @@ pub struct PartListing {
     /// `Some`: truncated, go on behind this number.
     pub next: Option<u16>,
     pub upload: UploadEntry,
+    /// The headers that the object will be stored with.
+    pub headers: Headers,
 }
 
 /// A part that a complete names.

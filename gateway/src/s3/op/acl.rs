@@ -169,7 +169,7 @@ async fn of_guest(cx: &Context, (id, bucket): (&str, &Bucket), gives: Permission
 
 /// An owner as ACLs report it.
 #[derive(Clone)]
-struct Owner {
+pub(super) struct Owner {
     id: String,
     name: String,
 }
@@ -178,6 +178,10 @@ impl Owner {
     fn caller(cx: &Context) -> Self {
         let (id, name) = owner(&cx.request);
         Self { id: id.to_owned(), name: name.to_owned() }
+    }
+
+    pub(super) fn write(&self, xml: &mut XmlWriter) {
+        xml.open("Owner").text("ID", &self.id).text("DisplayName", &self.name).close("Owner");
     }
 
     /// A key with rights on the bucket sees itself as the owner; a guest sees a key that has the owner right.
@@ -193,6 +197,31 @@ impl Owner {
 async fn ownership(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectOwnership>> {
     let controls = cx.gateway.control.settings(bucket.id()).await?.get::<OwnershipControls>()?;
     Ok(controls.and_then(|controls| controls.ownership()))
+}
+
+/// Whether an object with this ACL belongs to the bucket's owner, whoever wrote it.
+fn is_bucket_owners(ownership: Option<ObjectOwnership>, acl: &AccessList) -> bool {
+    let handed_over = Grant { to: Grantee::BucketOwner, gives: Permission::FullControl };
+    match (ownership, acl) {
+        (Some(ObjectOwnership::BucketOwnerEnforced), _) => true,
+        (Some(ObjectOwnership::BucketOwnerPreferred), AccessList::Grants(grants)) => {
+            grants.contains(&handed_over)
+        }
+        _ => false,
+    }
+}
+
+/// The bucket's owner, if the bucket's ownership setting gives it an upload that has these stored headers.
+pub(super) async fn imposed_owner(
+    cx: &Context,
+    bucket: &Bucket,
+    headers: &Headers,
+) -> S3Result<Option<Owner>> {
+    if is_bucket_owners(ownership(cx, bucket).await?, &acl_of(headers)) {
+        Owner::of_bucket(cx).await.map(Some)
+    } else {
+        Ok(None)
+    }
 }
 
 /// Refuses to disable ACLs on a bucket whose own ACL grants anything to others: they would lose access unnoticed.
@@ -244,7 +273,7 @@ async fn response(
     bucket_owner: &Owner,
 ) -> S3Result<S3Response> {
     let mut xml = XmlWriter::with_root(Acl::ELEMENT);
-    xml.open("Owner").text("ID", &owner.id).text("DisplayName", &owner.name).close("Owner");
+    owner.write(&mut xml);
     xml.open("AccessControlList");
     let mut grants = acl.grants(&owner.id);
     // S3 promises no order; some clients expect groups first.
@@ -286,14 +315,10 @@ pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Res
         return Err(denied(&cx.request));
     }
     let (acl, bucket_owner) = (acl_of(head.headers()), Owner::of_bucket(&cx).await?);
-    let handed_over = Grant { to: Grantee::BucketOwner, gives: Permission::FullControl };
-    let is_handed_over = matches!(&acl, AccessList::Grants(grants) if grants.contains(&handed_over));
-    let (acl, owner) = match ownership(&cx, &bucket).await? {
-        Some(ObjectOwnership::BucketOwnerEnforced) => (AccessList::PRIVATE, bucket_owner.clone()),
-        Some(ObjectOwnership::BucketOwnerPreferred) if is_handed_over => (acl, bucket_owner.clone()),
-        // An object's writer is not recorded.
-        _ => (acl, Owner::caller(&cx)),
-    };
+    let ownership = ownership(&cx, &bucket).await?;
+    // An object's writer is not recorded.
+    let owner = if is_bucket_owners(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
+    let acl = if ownership == Some(ObjectOwnership::BucketOwnerEnforced) { AccessList::PRIVATE } else { acl };
     let mut response = response(&cx, &acl, &owner, &bucket_owner).await?;
     cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
     Ok(response)

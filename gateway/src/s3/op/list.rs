@@ -253,25 +253,21 @@ pub(in crate::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3Result
     Ok(xml_response(xml))
 }
 
-/// The `Initiator` and `Owner` of an upload: the key that created it, or the caller if that is not recorded.
-pub(super) fn write_initiator(xml: &mut XmlWriter, upload: &UploadEntry, request: &S3Request) {
-    for element in ["Initiator", "Owner"] {
-        // Anonymous callers are not told the ids of access keys.
-        match upload.initiator.as_ref().filter(|_| request.caller.key.is_some()) {
-            Some(initiator) => {
-                xml.open(element)
-                    .text("ID", &initiator.id)
-                    .text("DisplayName", &initiator.name)
-                    .close(element);
-            }
-            None => write_owner(xml, element, request),
+/// Writes the key that created an upload as `element`, or the caller if that is not recorded.
+pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &UploadEntry, request: &S3Request) {
+    // Anonymous callers are not told the ids of access keys.
+    match upload.initiator.as_ref().filter(|_| request.caller.key.is_some()) {
+        Some(initiator) => {
+            xml.open(element).text("ID", &initiator.id).text("DisplayName", &initiator.name).close(element);
         }
+        None => write_owner(xml, element, request),
     }
 }
 
 fn write_upload(xml: &mut XmlWriter, page: &Page, entry: &UploadEntry, request: &S3Request) {
     xml.open("Upload").text("Key", &page.name(&entry.key)).text("UploadId", &entry.upload.to_string());
-    write_initiator(xml, entry, request);
+    write_initiator(xml, "Initiator", entry, request);
+    write_initiator(xml, "Owner", entry, request);
     xml.text("StorageClass", "STANDARD").text("Initiated", &date::iso(entry.created_ms));
     if let Some((algorithm, kind)) = entry.checksum {
         xml.text("ChecksumAlgorithm", algorithm.name());

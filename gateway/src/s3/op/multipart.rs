@@ -95,7 +95,11 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
     if url {
         xml.text("EncodingType", "url");
     }
-    write_initiator(&mut xml, &listing.upload, request);
+    write_initiator(&mut xml, "Initiator", &listing.upload, request);
+    match acl::imposed_owner(&cx, &target.bucket, &listing.headers).await? {
+        Some(owner) => owner.write(&mut xml),
+        None => write_initiator(&mut xml, "Owner", &listing.upload, request),
+    }
     xml.text("StorageClass", "STANDARD").value("PartNumberMarker", after);
     if let Some(next) = listing.next {
         xml.value("NextPartNumberMarker", next);
