@@ -43,7 +43,8 @@ def test_without_acls_only_the_owners_acl_is_accepted(cluster: Cluster, s3: Any)
 def test_a_guest_hands_an_object_to_the_bucket_owner(cluster: Cluster, s3: Any) -> None:
     other, other_id = guest(cluster, "contributor")
     for ownership, owner in [("BucketOwnerPreferred", cluster.s3["access_key"]), ("ObjectWriter", other_id)]:
-        bucket = open_bucket(s3, ownership, "s3:PutObject", "s3:PutObjectAcl", "s3:GetObjectAcl", "s3:ListMultipartUploadParts")
+        actions = ("s3:PutObject", "s3:PutObjectAcl", "s3:GetObjectAcl", "s3:ListMultipartUploadParts")
+        bucket = open_bucket(s3, ownership, *actions)
         other.put_object(Bucket=bucket, Key="a", ACL="bucket-owner-full-control")
         assert other.get_object_acl(Bucket=bucket, Key="a")["Owner"]["ID"] == owner
         upload = other.create_multipart_upload(Bucket=bucket, Key="b", ACL="bucket-owner-full-control")["UploadId"]
