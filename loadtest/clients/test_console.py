@@ -1,12 +1,8 @@
 """The console in a browser: every page, light and dark, wide and narrow; uploads that are interrupted; who may do what."""
 
-import base64
-import http.server
 import io
-import json
 import os
 import pathlib
-import threading
 import urllib.parse
 import urllib.request
 import zipfile
@@ -15,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from conftest import Cluster, wait_for
+from oidc_provider import Behaviour, Provider
 from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
 
 # Bytes of the file that is uploaded in parts. The whole case: HAYLOFT_UPLOAD=5e9, on a disk with room for ten times that.
@@ -24,61 +21,22 @@ PAGES = ["", "cluster", "layout", "buckets", "objects/dev", "settings/dev", "key
 PICTURES = os.environ.get("HAYLOFT_PICTURES")
 
 
-class Provider(http.server.BaseHTTPRequestHandler):
-    """An OpenID Connect provider that believes everybody to be `who`."""
-
-    who = "anna@example.org"
-    nonce = ""
-
-    def answer(self, status: int, body: dict[str, str] | None = None, **headers: str) -> None:
-        self.send_response(status)
-        for name, value in headers.items():
-            self.send_header(name, value)
-        text = json.dumps(body or {}).encode()
-        self.send_header("content-length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text)
-
-    def do_GET(self) -> None:
-        base = f"http://{self.headers['host']}"
-        url = urllib.parse.urlparse(self.path)
-        if url.path.endswith("openid-configuration"):
-            endpoints = {"authorization_endpoint": f"{base}/login", "token_endpoint": f"{base}/token"}
-            self.answer(200, {"issuer": base, **endpoints})
-            return
-        query = dict(urllib.parse.parse_qsl(url.query))
-        Provider.nonce = query["nonce"]
-        back = urllib.parse.urlencode({"code": "c0de", "state": query["state"]})
-        self.answer(302, location=f"{query['redirect_uri']}?{back}")
-
-    def do_POST(self) -> None:
-        sent = dict(urllib.parse.parse_qsl(self.rfile.read(int(self.headers["content-length"])).decode()))
-        credentials = base64.b64decode(self.headers["authorization"].split()[1]).decode()
-        assert (sent["code"], credentials) == ("c0de", "hayloft:s3cret")
-        claims = {"iss": f"http://{self.headers['host']}", "aud": "hayloft", "nonce": Provider.nonce, "exp": 2**33}
-        claims |= {"email": Provider.who}
-        middle = base64.urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip("=")
-        self.answer(200, {"id_token": f"e30.{middle}.x"})
-
-    def log_message(self, *_: object) -> None:
-        """Says nothing."""
+@pytest.fixture(scope="module")
+def provider() -> Iterator[Provider]:
+    provider = Provider()
+    yield provider
+    provider.shutdown()
 
 
 @pytest.fixture(scope="module")
-def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def home(tmp_path_factory: pytest.TempPathFactory, provider: Provider) -> Iterator[Cluster]:
     top = tmp_path_factory.mktemp("console")
-    provider = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Provider)
-    threading.Thread(target=provider.serve_forever, daemon=True).start()
     more = top / "console.toml"
-    more.write_text(
-        f'[console]\noidc_issuer = "http://127.0.0.1:{provider.server_port}"\noidc_client_id = "hayloft"\n'
-        'oidc_client_secret = "s3cret"\noidc_operators = ["anna@example.org"]\n'
-    )
+    more.write_text(provider.settings("anna@example.org"))
     options = {"storage": 3, "zones": 3, "gateways": 2, "replication": 3, "gateway-toml": more}
     cluster = Cluster(top, **options).start()
     yield cluster
     cluster.stop()
-    provider.shutdown()
 
 
 def url(home: Cluster) -> str:
@@ -293,9 +251,9 @@ def test_an_access_key_sees_its_buckets_only(home: Cluster, browser: Browser) ->
     context.close()
 
 
-def test_single_sign_on(home: Cluster, browser: Browser) -> None:
+def test_single_sign_on(home: Cluster, browser: Browser, provider: Provider) -> None:
     for who, expected in [("anna@example.org", "Overview"), ("bert@example.org", "no operator")]:
-        Provider.who = who
+        provider.behaviour = Behaviour({"email": who, "email_verified": True})
         context = browser.new_context()
         page = context.new_page()
         page.goto(url(home))

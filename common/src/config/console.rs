@@ -21,9 +21,11 @@ pub struct ConsoleConfig {
     pub(super) oidc_client_secret: Option<Secret>,
     /// A file that holds that.
     oidc_client_secret_file: Option<PathBuf>,
-    /// Who may do everything: e-mail addresses, and `group:NAME`. Everybody else acts with the access key that has his e-mail
-    /// address for a name.
+    /// Who may do everything: verified e-mail addresses, and `group:NAME`. Everybody else acts with the access key whose name is
+    /// their verified e-mail address.
     pub oidc_operators: Vec<String>,
+    /// Treats an e-mail address as verified when the provider omits the `email_verified` claim. An explicit `false` still counts.
+    pub oidc_assume_email_verified: bool,
     #[serde(skip)]
     resolved_client_secret: Option<Secret>,
 }

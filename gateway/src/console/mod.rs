@@ -10,6 +10,8 @@ mod answer;
 mod archive;
 mod attempts;
 mod content;
+mod identity;
+mod oidc;
 mod pages;
 mod session;
 mod sign_on;
@@ -36,6 +38,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, KeyRow};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
+use identity::Identity;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use session::{Seal, Sessions, Subject};
@@ -317,22 +320,29 @@ impl Console {
 
     async fn signed_on(&self, request: &Parts, info: &RequestInfo) -> Result<Answer, Denied> {
         let sign_on = self.sign_on()?;
-        let person = sign_on.finish(request, info.tls, self.now_secs()).await?;
-        let (subject, proof) = if person.is_operator {
-            (Subject::Person(person.name), sign_on.proof())
-        } else {
-            let keys = self.gateway.control.list_keys().await?;
-            let is_his = |key: &&KeyRow| {
-                key.name.value.eq_ignore_ascii_case(&person.name) && !self.gateway.control.is_expired(key)
-            };
-            let key = keys.iter().find(is_his).ok_or_else(|| {
-                let text = format!(
-                    "{} is no operator (console.oidc_operators), and no access key has that name",
-                    person.name
-                );
-                Denied::new(StatusCode::FORBIDDEN, text)
-            })?;
-            (Subject::Key(key.id.0.clone()), key.secret.clone())
+        let (subject, proof) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
+            Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
+            Identity::User(email) => {
+                let keys = self.gateway.control.list_keys().await?;
+                let is_theirs = |key: &&KeyRow| {
+                    key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
+                };
+                // The oldest, so that creating a key of the same name does not take over the user's sessions.
+                let key =
+                    keys.iter().filter(is_theirs).min_by_key(|key| key.created_ms).ok_or_else(|| {
+                        let text = format!(
+                            "{email} is no operator (console.oidc_operators), and no access key has that name"
+                        );
+                        Denied::new(StatusCode::FORBIDDEN, text)
+                    })?;
+                (Subject::Key(key.id.0.clone()), key.secret.clone())
+            }
+            Identity::Unverified => {
+                let text = "sign-in refused: the provider sent no verified e-mail address and no operator group. \
+                    Verify the address there; if the provider never sends `email_verified`, \
+                    see console.oidc_assume_email_verified";
+                return Err(Denied::new(StatusCode::FORBIDDEN, text));
+            }
         };
         Ok(sign_on::back(self.new_session(subject, &proof, info)))
     }
