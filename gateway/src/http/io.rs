@@ -23,6 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a closing connection still swallows what the client sends.
 const LINGER: Duration = Duration::from_secs(2);
+/// How much it swallows at most: on a fast link a refused client could otherwise cost gigabytes of reading.
+const LINGER_BYTES: usize = 64 << 20;
 
 /// What asks a client for its body.
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -150,6 +152,7 @@ pub struct ConnectionIo {
     greeting: usize,
     writing: Pace,
     linger: Watchdog,
+    swallowed: usize,
     /// What is left of a [`CONTINUE`] under way.
     interim: &'static [u8],
     write_closed: bool,
@@ -166,6 +169,7 @@ impl ConnectionIo {
             greeting: 0,
             writing: Pace::new(limits.stall),
             linger: Watchdog::new(LINGER),
+            swallowed: 0,
             interim: &[],
             write_closed: false,
         }
@@ -290,12 +294,12 @@ impl AsyncWrite for ConnectionIo {
         }
         let mut scratch = [0; 4096];
         loop {
-            if this.linger.poll(cx).is_ready() {
+            if this.swallowed >= LINGER_BYTES || this.linger.poll(cx).is_ready() {
                 return Poll::Ready(Ok(()));
             }
             let mut buf = ReadBuf::new(&mut scratch);
             match ready!(Pin::new(&mut this.inner).poll_read(cx, &mut buf)) {
-                Ok(()) if !buf.filled().is_empty() => {}
+                Ok(()) if !buf.filled().is_empty() => this.swallowed += buf.filled().len(),
                 // The end, or an error: either way the client is gone.
                 _ => return Poll::Ready(Ok(())),
             }
