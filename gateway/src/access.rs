@@ -3,7 +3,7 @@
 //! A denial by the policy counts more than anything; otherwise one permission is enough, wherever it stands. Whoever owns a
 //! bucket can always change its policy, or nobody could mend one that shuts everybody out.
 
-use hayloft_common::policy::{Facts, Policy, Verdict, Wish};
+use hayloft_common::policy::{Evaluation, Policy, Verdict, Wish};
 use hayloft_common::schema::setting::{
     AccessList, Acl, BucketPolicy, ObjectOwnership, OwnershipControls, Permission, PublicAccessBlock, Setting,
 };
@@ -31,6 +31,15 @@ const OF_OBJECTS: &[&str] = &[
 ];
 /// What an owner can't be denied.
 const MENDING: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
+
+/// The name of an object's ACL among its stored headers. It is never returned with them.
+pub const ACL: &str = "x-amz-acl";
+
+/// The ACL of an object with these stored headers.
+pub fn acl_of(headers: &[(String, String)]) -> AccessList {
+    let stored = headers.iter().find(|(name, _)| name == ACL);
+    stored.and_then(|(_, acl)| acl.parse().ok()).unwrap_or_default()
+}
 
 /// What the settings of a bucket say of who may use it.
 #[derive(Debug, Default)]
@@ -80,11 +89,20 @@ impl Rules {
     }
 
     /// Whether the caller may do as he wishes. `given`: the rights of his key; `is_enough`: whether they cover this.
-    pub fn ask(&self, wish: &Wish<'_>, given: Permissions, is_enough: bool, facts: &dyn Facts) -> Answer {
+    pub fn ask(
+        &self,
+        wish: &Wish<'_>,
+        given: Permissions,
+        is_enough: bool,
+        request: &Evaluation<'_>,
+    ) -> Answer {
         if given.owner && MENDING.contains(&wish.action) {
             return Answer::Yes;
         }
-        let verdict = self.policy.as_ref().map_or(Verdict::Silent, |policy| policy.judge(wish, facts));
+        let verdict = self
+            .policy
+            .as_ref()
+            .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), wish, request));
         match verdict {
             Verdict::Denied => return Answer::No,
             _ if is_enough => return Answer::Yes,
@@ -102,6 +120,24 @@ impl Rules {
         } else {
             Answer::No
         }
+    }
+
+    /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
+    pub fn could_allow(&self, wish: &Wish<'_>) -> bool {
+        let by_acl = |(action, permission): &(&str, Permission)| {
+            *action == wish.action && self.opens(&self.acl, *permission, wish.key)
+        };
+        self.policy_could_allow(wish)
+            || OF_BUCKETS.iter().any(by_acl)
+            || (!self.without_acls && OF_OBJECTS.contains(&wish.action))
+    }
+
+    pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
+        self.opens(&self.acl, Permission::Write, key)
+    }
+
+    pub fn policy_could_allow(&self, wish: &Wish<'_>) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.could_allow(wish))
     }
 
     /// Whether the bucket's policy has to know an object's tags.
@@ -157,7 +193,7 @@ fn read<S: Setting>(settings: &SettingsRow) -> Result<Option<S>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::policy::Fact;
+    use hayloft_common::policy::{Fact, Facts, MAX_STEPS};
     use hayloft_common::schema::setting::CannedAcl;
 
     struct Nothing;
@@ -178,7 +214,7 @@ mod tests {
         object: Option<&str>,
     ) -> Answer {
         let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        rules.ask(&Wish { key, action, object }, given, is_enough, &Nothing)
+        rules.ask(&Wish { key, action, object }, given, is_enough, &Evaluation::new(&Nothing, MAX_STEPS))
     }
 
     fn policy(effect: &str, action: &str) -> Policy {

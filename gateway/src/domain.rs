@@ -32,7 +32,7 @@ pub use crate::rows::precondition::{Compound, Condition, Etags, Precondition};
 
 use crate::blocks::Blocks;
 use crate::blocks::budget::{Claim, Memory};
-use crate::limits::DomainConfig;
+use crate::limits::{DomainConfig, IN_LINE_BYTES};
 use crate::rows::Rows;
 use crate::store::Store;
 pub use hayloft_common::cas::Mark;
@@ -52,9 +52,17 @@ pub struct Gateway {
     memory: Arc<Memory>,
 }
 
-/// See [`Gateway::room`].
+/// Memory for one XML body, held until it is dropped. See [`Gateway::grow_room`].
 pub struct Room {
-    _claim: Claim,
+    is_anonymous: bool,
+    bytes: usize,
+    claims: Vec<Claim>,
+}
+
+impl Room {
+    pub fn new(is_anonymous: bool) -> Self {
+        Self { is_anonymous, bytes: 0, claims: Vec::new() }
+    }
 }
 
 impl Gateway {
@@ -102,9 +110,19 @@ impl Gateway {
         gateway.upgrade()
     }
 
-    /// Memory for `bytes` of a body that is read whole, until that is dropped.
-    pub async fn room(&self, bytes: usize) -> Result<Room, DomainError> {
-        Ok(Room { _claim: self.memory.small.claim(bytes).await? })
+    /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for what is only announced,
+    /// so an idle connection holds none. Small bodies are bounded by the number of requests alone.
+    pub async fn grow_room(&self, room: &mut Room, received: usize) -> Result<(), DomainError> {
+        if received <= room.bytes.max(IN_LINE_BYTES) {
+            return Ok(());
+        }
+        let budget =
+            if room.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
+        let bytes = received.next_multiple_of(IN_LINE_BYTES);
+        // The text, and the tree that is parsed from it.
+        room.claims.push(budget.claim(3 * (bytes - room.bytes)).await?);
+        room.bytes = bytes;
+        Ok(())
     }
 
     /// Bytes of block memory that are free: for uploads, for downloads.

@@ -60,14 +60,14 @@ pub enum DomainError {
 
     #[error("the body's MD5 is not the one announced")]
     BadDigest,
-    #[error("the body's {algorithm:?} is {found}, not {expected}")]
+    #[error("the body's {} is {found}, not {expected}", .algorithm.name())]
     BadChecksum { algorithm: ChecksumAlgorithm, expected: String, found: String },
     #[error(
         "the {name} checksum of the object cannot be verified because its parts have no {name} checksums; name the algorithm in CreateMultipartUpload",
         name = .algorithm.name()
     )]
     UnverifiableChecksum { algorithm: ChecksumAlgorithm },
-    #[error("the upload wants {wanted:?} checksums")]
+    #[error("the upload was created with the checksum algorithm {}", .wanted.map_or("none", ChecksumAlgorithm::name))]
     ChecksumMismatch { wanted: Option<ChecksumAlgorithm> },
     #[error("the trailer that was announced with the checksum did not come")]
     MissingTrailer,

@@ -5,6 +5,7 @@
 pub mod access;
 pub mod admin;
 pub mod auth;
+pub mod authorize;
 mod blocks;
 pub mod command;
 pub mod console;

@@ -30,6 +30,9 @@ pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 pub const STANDING_STILL: Duration = Duration::from_secs(2);
 /// What a client has to send in the time allowed: a slow mobile line gives it in a second.
 pub const LEAST_BYTES: usize = 64 << 10;
+/// Memory for XML bodies that are read whole and for what is parsed from them: of signed requests, of anonymous ones.
+pub const DOCUMENT_MEMORY: usize = 96 << 20;
+pub const ANONYMOUS_DOCUMENT_MEMORY: usize = 24 << 20;
 /// Read repairs under way at once; a further one is left to anti-entropy.
 pub const MAX_REPAIRS: usize = 64;
 /// Rows, and bytes of rows (about), of one write-back.

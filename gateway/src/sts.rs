@@ -3,8 +3,8 @@
 //! A key hands out credentials that may do what it may, or less by a policy of their own; there are no roles. Nothing is kept
 //! ([`crate::auth::session`]).
 
-use crate::auth::session::{Credentials, Session};
-use crate::auth::{self, ACCOUNT, AuthConfig, Caller, Proof, RequestHead};
+use crate::auth::session::{self, Credentials, Session};
+use crate::auth::{self, AuthConfig, Caller, Proof, RequestHead};
 use crate::domain::Gateway;
 use crate::front::{FrontError, host_of};
 use crate::http::body::{RequestBody, ResponseBody};
@@ -18,6 +18,7 @@ use crate::s3::xml::XmlWriter;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
+use hayloft_common::policy::ACCOUNT;
 use hayloft_common::policy::arn_of_key;
 use hayloft_common::schema::KeyRow;
 use http::request::Parts;
@@ -27,8 +28,6 @@ use std::sync::Arc;
 
 /// Longest request, in bytes.
 const MAX_BODY: usize = 64 << 10;
-/// Longest policy, in bytes, as in AWS: it travels with every request.
-const MAX_POLICY: usize = 2048;
 /// Seconds that credentials may last, and do if nobody says.
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
@@ -167,8 +166,8 @@ impl Ask<'_> {
 
     fn assume_role(&self) -> S3Result<XmlWriter> {
         let policy = self.form.get("Policy").unwrap_or_default();
-        if policy.len() > MAX_POLICY {
-            let text = format!("The policy is longer than {MAX_POLICY} bytes.");
+        if policy.len() > session::MAX_POLICY {
+            let text = format!("The policy is longer than {} bytes.", session::MAX_POLICY);
             return Err(S3Error::new(Code::MalformedPolicy, text));
         }
         if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {

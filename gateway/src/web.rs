@@ -3,27 +3,28 @@
 //! A visitor is a stranger with a browser: he gets what the bucket's policy and ACLs let strangers read, found by the rules of the
 //! bucket's website. The ordinary page is one read; only a path without its last slash costs a second.
 
-use crate::access::Answer;
 use crate::auth::Caller;
+use crate::authorize::{self, NotAuthorized, Permit, Requester};
 use crate::cors;
-use crate::domain::{DomainError, Gateway, OpenObject, Right, Standing};
-use crate::front::{self, Action, FrontError, RequestFacts};
+use crate::domain::{DomainError, Gateway, OpenObject};
+use crate::front::{self, FrontError};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::{percent, vhost};
+use crate::s3::actions::{self, Call};
+use crate::s3::conceal;
 use crate::s3::error::{Code, S3Error};
 use crate::s3::headers::REDIRECT;
-use crate::s3::op::{answer_read, opens};
+use crate::s3::op::answer_read;
+use crate::s3::operation::GET_OBJECT;
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Elsewhere, Protocol, Website};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
-
-const READ: Action = Action { name: "s3:GetObject", right: Right::Read };
 
 /// The handler of the website port.
 pub struct Web {
@@ -39,11 +40,9 @@ struct Visit<'a> {
     parts: &'a Parts,
     info: &'a RequestInfo,
     host: &'a str,
-    standing: Standing,
+    bucket: &'a str,
     site: Website,
-    caller: Caller,
-    query: Query,
-    now_secs: u64,
+    requester: Requester,
 }
 
 /// What a visitor gets instead of a page.
@@ -101,7 +100,7 @@ impl Web {
         parts: &'a Parts,
         info: &'a RequestInfo,
         host: &'a str,
-        bucket: &str,
+        bucket: &'a str,
     ) -> Result<Visit<'a>, S3Error> {
         if ![Method::GET, Method::HEAD].contains(&parts.method) {
             let text = "The specified method is not allowed against this resource.";
@@ -113,10 +112,9 @@ impl Web {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
-        let caller = Caller::stranger();
-        let now_secs = self.env.wall_millis() / 1000;
-        let query = Query::parse(parts.uri.query().unwrap_or_default()).unwrap_or_default();
-        Ok(Visit { gateway: &self.gateway, parts, info, host, standing, site, caller, query, now_secs })
+        let requester =
+            Requester::new(Caller::stranger(), &parts.headers, info, self.env.wall_millis() / 1000);
+        Ok(Visit { gateway: &self.gateway, parts, info, host, bucket, site, requester })
     }
 }
 
@@ -127,14 +125,14 @@ impl Visit<'_> {
         }
         let key = self.site.key_of(path);
         match self.open(&key).await {
-            Ok(open) => {
+            Ok((open, permit)) => {
                 let redirect = open.head.headers().iter().find(|(name, _)| name == REDIRECT);
                 if let Some((_, to)) = redirect {
                     return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.clone()));
                 }
-                Ok(answer_read(&self.parts.headers, &self.query, open)?)
+                Ok(response(&self.parts.headers, open, &permit)?)
             }
-            Err(error) if error.code == Code::NoSuchKey && key == path => {
+            Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
                 // A folder is asked for without its last slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
@@ -146,29 +144,28 @@ impl Visit<'_> {
         }
     }
 
-    /// An object, if strangers may read it.
-    async fn open(&self, key: &str) -> Result<OpenObject, S3Error> {
-        let facts = RequestFacts {
-            caller: &self.caller,
-            headers: &self.parts.headers,
-            query: &self.query,
-            peer: &self.info.peer,
-            tls: self.info.tls,
-            now_secs: self.now_secs,
-            creates: None,
-            version: None,
-            tags: &[],
+    /// Opens an object as an anonymous GetObject would.
+    async fn open(&self, key: &str) -> Result<(OpenObject, Permit), S3Error> {
+        let refusal = |error| match error {
+            NotAuthorized::Denied { .. } => S3Error::new(Code::AccessDenied, "Access Denied"),
+            NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
         };
-        let denied = || S3Error::new(Code::AccessDenied, "Access Denied");
-        let answer = front::ask_of_object(self.gateway, &self.standing, &facts, READ, Some(key)).await?;
-        if answer == Answer::No {
-            return Err(denied());
-        }
-        let open = self.gateway.objects.open_at(&self.standing.bucket, key, None, Some(0..u64::MAX)).await?;
-        if answer == Answer::AskObject && !opens(&self.standing, &open.head, None) {
-            return Err(denied());
-        }
-        Ok(open)
+        let wanted =
+            actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
+        let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
+        let open = match self.gateway.objects.open_at(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+            Ok(open) => open,
+            // Unlike the S3 port, a website says that a page is missing if the page would be public.
+            Err(error @ DomainError::NoSuchKey { .. })
+                if !permit.awaits_object() || permit.reveals_absence() =>
+            {
+                return Err(error.into());
+            }
+            Err(DomainError::NoSuchKey { .. }) => return Err(refusal(permit.denied())),
+            Err(error) => return Err(conceal::error(&permit, error.into())),
+        };
+        permit.check_object(open.head.headers()).map_err(refusal)?;
+        Ok((open, permit))
     }
 
     /// The error document, or a plain page.
@@ -178,16 +175,23 @@ impl Visit<'_> {
         }
         let plain = page(&error, self.info);
         let Some(document) = &self.site.error_document else { return plain };
-        let Ok(open) = self.open(&document.key).await else { return plain };
+        let Ok((open, permit)) = self.open(&document.key).await else { return plain };
         // Conditions and ranges are about the page that was asked for.
-        match answer_read(&HeaderMap::new(), &Query::default(), open) {
-            Ok(mut response) => {
-                *response.status_mut() = plain.status();
-                response
+        match response(&HeaderMap::new(), open, &permit) {
+            Ok(mut document) => {
+                *document.status_mut() = plain.status();
+                document
             }
             Err(_) => plain,
         }
     }
+}
+
+/// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
+fn response(asked: &HeaderMap, open: OpenObject, permit: &Permit) -> Result<Response<ResponseBody>, S3Error> {
+    let mut response = answer_read(asked, &Query::default(), open)?;
+    conceal::headers(permit, &mut response);
+    Ok(response)
 }
 
 fn redirect(visit: &Visit<'_>, to: &Elsewhere) -> Response<ResponseBody> {

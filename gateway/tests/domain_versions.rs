@@ -258,7 +258,8 @@ async fn what_many_do_at_once_fits_together() {
                     deleted.map(|_| (None, Some(name)))
                 }
                 _ => {
-                    let changed = gateway.objects.change_headers(&bucket, "k", Some(name), |_| Ok(())).await;
+                    let changed =
+                        gateway.objects.change_headers(&bucket, "k", Some(name), |_| Ok(())).await.map(drop);
                     let is_no_object = |e: &DomainError| {
                         matches!(e, DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. })
                     };

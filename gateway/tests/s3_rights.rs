@@ -54,8 +54,8 @@ async fn each_operation_is_for_keys_with_its_right_alone() {
             world.client.send(ask("PUT", "/bucket/k").body("x")).await.expect(200);
             let answer = client.send(plain(operation)).await;
             let is_denied = answer.status == 403;
-            // Deletions of many are refused one by one; copies need a right on their source, too.
-            if operation.is_of_many() || operation.with.contains(&"x-amz-copy-source") {
+            // Copies need a right on their source, too.
+            if operation.with.contains(&"x-amz-copy-source") {
                 continue;
             }
             assert_eq!(is_denied, has != Some(right), "{} by {has:?}: {}", operation.name, answer.text());

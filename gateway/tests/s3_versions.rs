@@ -150,7 +150,7 @@ async fn a_snapshot_is_a_bucket_that_can_only_be_read() {
     let list = c.send(ask("GET", "/box@monday?list-type=2&delimiter=%2F")).await.expect(200).text();
     assert!(list.contains("<Prefix>a/</Prefix>") && list.contains("<Key>b</Key>"), "{list}");
     assert!(!list.contains("later"), "{list}");
-    for (method, target) in [("PUT", "b"), ("DELETE", "b"), ("GET", "b?tagging"), ("POST", "b?uploads")] {
+    for (method, target) in [("PUT", "b"), ("DELETE", "b"), ("PUT", "missing"), ("POST", "b?uploads")] {
         let refused = c.send(ask(method, &format!("/box@monday/{target}"))).await;
         refused.expect_error(405, "MethodNotAllowed");
     }

@@ -37,9 +37,11 @@ const OF_BUCKETS: &[&str] = &[
     "GetLifecycleConfiguration",
     "GetMetricsConfiguration",
     "GetReplicationConfiguration",
+    "ListAllMyBuckets",
     "ListBucket",
     "ListBucketMultipartUploads",
     "ListBucketVersions",
+    "ListTagsForResource",
     "PutAccelerateConfiguration",
     "PutAnalyticsConfiguration",
     "PutBucketAcl",
@@ -60,6 +62,8 @@ const OF_BUCKETS: &[&str] = &[
     "PutLifecycleConfiguration",
     "PutMetricsConfiguration",
     "PutReplicationConfiguration",
+    "TagResource",
+    "UntagResource",
 ];
 
 /// Actions on objects, without `s3:`.
@@ -99,9 +103,33 @@ const OF_OBJECTS: &[&str] = &[
     "RestoreObject",
 ];
 
+/// K2V's actions, each with the S3 action whose denial also denies it.
+const OF_K2V: &[(&str, &str)] = &[
+    ("k2v:DeleteBatch", "s3:DeleteObject"),
+    ("k2v:DeleteItem", "s3:DeleteObject"),
+    ("k2v:InsertBatch", "s3:PutObject"),
+    ("k2v:InsertItem", "s3:PutObject"),
+    ("k2v:PollItem", "s3:GetObject"),
+    ("k2v:PollRange", "s3:GetObject"),
+    ("k2v:ReadBatch", "s3:GetObject"),
+    ("k2v:ReadIndex", "s3:ListBucket"),
+    ("k2v:ReadItem", "s3:GetObject"),
+];
+/// What K2V's actions begin with.
+pub(super) const K2V: &str = "k2v:";
+
+/// The S3 action that is nearest to an action of K2V. `None` for any other action.
+pub(super) fn nearest_in_s3(action: &str) -> Option<&'static str> {
+    OF_K2V.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
+}
+
 /// What the actions that a pattern names concern: nothing if it names none.
 pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
-    let names = |actions: &[&str]| actions.iter().any(|action| is_named(pattern, &format!("s3:{action}")));
+    if pattern.starts_with(K2V) {
+        let is_known = OF_K2V.iter().any(|(action, _)| is_named(pattern, action));
+        return if is_known { vec![Level::Bucket, Level::Object] } else { Vec::new() };
+    }
+    let names = |actions: &[&str]| actions.iter().any(|action| is_named(pattern, &["s3:", action].concat()));
     let tables = [(Level::Bucket, OF_BUCKETS), (Level::Object, OF_OBJECTS)];
     tables.into_iter().filter(|(_, actions)| names(actions)).map(|(level, _)| level).collect()
 }

@@ -1,8 +1,9 @@
 //! Conditions of a statement: one operator, one key, some values.
 
+use super::PolicyError;
+use super::evaluation::Evaluation;
 use super::fact::Fact;
 use super::pattern::Pattern;
-use super::{Facts, PolicyError};
 use crate::network::Network;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -97,7 +98,7 @@ impl Condition {
     }
 
     /// Whether the request fulfils it.
-    pub(super) fn holds(&self, facts: &dyn Facts) -> bool {
+    pub(super) fn holds(&self, facts: &Evaluation<'_>) -> bool {
         let found = facts.values(&self.fact);
         if let Test::Missing(missing) = self.test {
             return found.is_empty() == missing;
@@ -126,6 +127,10 @@ impl Condition {
         }
         match (&self.fact, &self.test) {
             (Fact::SourceIp, Test::Address(networks)) => !networks.iter().any(|network| network.is_wide()),
+            // Anonymous callers have a value for this key too.
+            (Fact::PrincipalAccount, Test::Text { wanted, .. }) => {
+                wanted.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
+            }
             (Fact::UserId | Fact::Username | Fact::PrincipalArn, Test::Text { wanted, .. }) => {
                 !wanted.iter().any(Pattern::is_everything)
             }
@@ -195,7 +200,7 @@ fn moment(text: &str) -> Option<i64> {
 }
 
 impl Test {
-    fn is_met(&self, found: &str, facts: &dyn Facts) -> bool {
+    fn is_met(&self, found: &str, facts: &Evaluation<'_>) -> bool {
         match self {
             Self::Text { wanted, any_case: false } => {
                 wanted.iter().any(|wanted| wanted.matches(found, facts))
@@ -221,6 +226,7 @@ impl Test {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policy::{Facts, MAX_STEPS};
 
     /// A request with some values for every key.
     struct With(&'static [&'static str]);
@@ -233,7 +239,9 @@ mod tests {
 
     fn holds(operator: &str, wanted: &[&str], found: &'static [&'static str]) -> bool {
         let values = wanted.iter().map(ToString::to_string).collect();
-        Condition::parse("C", operator, "s3:RequestObjectTagKeys", values).unwrap().holds(&With(found))
+        Condition::parse("C", operator, "s3:RequestObjectTagKeys", values)
+            .unwrap()
+            .holds(&Evaluation::new(&With(found), MAX_STEPS))
     }
 
     #[test]

@@ -2,9 +2,10 @@
 
 use super::actions::{self, Level};
 use super::condition::Condition;
+use super::evaluation::{Evaluation, MAX_STEPS};
 use super::json::Json;
 use super::pattern::Pattern;
-use super::{Facts, PolicyError, Verdict, Wish};
+use super::{ACCOUNT, Facts, PolicyError, Verdict, Wish};
 
 const VERSION: &str = "2012-10-17";
 const ARN: &str = "arn:aws:s3:::";
@@ -27,7 +28,7 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principals {
     Everybody,
-    /// Access keys by their ids.
+    /// Access keys by their ids, and possibly the [`ACCOUNT`].
     Keys(Vec<String>),
     /// All but these.
     NotKeys(Vec<String>),
@@ -106,28 +107,72 @@ impl Policy {
         self.judge_in(&self.bucket, wish, facts)
     }
 
-    /// The same for a policy of a caller, who calls the bucket so.
+    /// The same for a session policy, whose caller uses this name for the bucket.
     pub fn judge_in(&self, bucket: &str, wish: &Wish<'_>, facts: &dyn Facts) -> Verdict {
-        let resource = match wish.object {
-            Some(object) => format!("{bucket}/{object}"),
-            None => bucket.to_owned(),
+        self.evaluate(bucket, wish, &Evaluation::new(facts, MAX_STEPS))
+    }
+
+    /// The name that the resources of a bucket policy use for its bucket.
+    pub fn bucket(&self) -> &str {
+        &self.bucket
+    }
+
+    /// As [`Policy::judge_in`], within a step limit that several evaluations share. Exceeding it is a denial.
+    pub fn evaluate(&self, bucket: &str, wish: &Wish<'_>, request: &Evaluation<'_>) -> Verdict {
+        // K2V items are not objects: a statement covers them if it covers the bucket, or all of its objects.
+        let resources = match wish.object {
+            Some(object) => vec![format!("{bucket}/{object}")],
+            None if wish.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
+            None => vec![bucket.to_owned()],
         };
         let mut verdict = Verdict::Silent;
         for statement in &self.statements {
             // Conditions may cost most, so they come last.
-            if (statement.effect == Effect::Deny || verdict == Verdict::Silent)
-                && statement.principals.include(wish.key)
-                && statement.actions.has(|pattern| actions::is_named(pattern, wish.action))
-                && statement.resources.has(|pattern| pattern.matches(&resource, facts))
-                && statement.conditions.iter().all(|condition| condition.holds(facts))
-            {
-                match statement.effect {
-                    Effect::Deny => return Verdict::Denied,
-                    Effect::Allow => verdict = Verdict::Allowed,
-                }
+            let applies = (statement.effect == Effect::Deny || verdict == Verdict::Silent)
+                && self.concerns(statement, wish)
+                && statement
+                    .resources
+                    .has(|pattern| resources.iter().any(|name| pattern.matches(name, request)))
+                && statement.conditions.iter().all(|condition| condition.holds(request));
+            match statement.effect {
+                _ if request.is_exhausted() => return Verdict::Denied,
+                Effect::Deny if applies => return Verdict::Denied,
+                Effect::Allow if applies => verdict = Verdict::Allowed,
+                Effect::Deny | Effect::Allow => {}
             }
         }
         verdict
+    }
+
+    /// Whether any statement allows this caller this action, on any resource and under any condition.
+    pub fn could_allow(&self, wish: &Wish<'_>) -> bool {
+        self.statements
+            .iter()
+            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, wish))
+    }
+
+    /// Whether a statement is about this caller and this action.
+    ///
+    /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
+    /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
+    fn concerns(&self, statement: &Statement, wish: &Wish<'_>) -> bool {
+        if !statement.principals.include(wish.key, statement.effect) {
+            return false;
+        }
+        let listed = &statement.actions;
+        let names = |action| listed.has(|pattern| actions::is_named(pattern, action));
+        match (actions::nearest_in_s3(wish.action), statement.effect) {
+            (None, _) => names(wish.action),
+            (Some(nearest), Effect::Deny) => names(wish.action) || (!listed.but && names(nearest)),
+            (Some(_), Effect::Allow) => {
+                let is_session = self.bucket.is_empty();
+                let allows = |pattern: &Pattern| {
+                    (is_session || pattern.starts_with(actions::K2V))
+                        && actions::is_named(pattern, wish.action)
+                };
+                !listed.but && listed.patterns.iter().any(allows)
+            }
+        }
     }
 
     /// Whether it opens the bucket to people that nobody chose, by S3's rule.
@@ -153,6 +198,7 @@ impl Policy {
                 Principals::Keys(keys) | Principals::NotKeys(keys) => keys,
             })
             .map(String::as_str)
+            .filter(|key| *key != ACCOUNT)
     }
 }
 
@@ -161,11 +207,16 @@ fn contains(text: &[u8], what: &[u8]) -> bool {
 }
 
 impl Principals {
-    fn include(&self, key: Option<&str>) -> bool {
+    /// As in AWS, a denial of the account applies to all its keys, while a permission for it leaves each key with
+    /// the rights that it has.
+    fn include(&self, key: Option<&str>, effect: Effect) -> bool {
         let has = |keys: &[String]| key.is_some_and(|key| keys.iter().any(|other| other == key));
         match self {
             Self::Everybody => true,
-            Self::Keys(keys) => has(keys),
+            Self::Keys(keys) => {
+                has(keys)
+                    || (effect == Effect::Deny && key.is_some() && keys.iter().any(|name| name == ACCOUNT))
+            }
             Self::NotKeys(keys) => !has(keys),
         }
     }
@@ -200,6 +251,9 @@ impl Principals {
 
 /// The id in an ARN, or the id itself.
 fn key_of(name: &str) -> Option<String> {
+    if name == ACCOUNT || name == format!("arn:aws:iam::{ACCOUNT}:root") {
+        return Some(ACCOUNT.to_owned());
+    }
     let id = match name.strip_prefix("arn:aws:iam::") {
         Some(rest) => {
             rest.split_once(":user/").filter(|(account, _)| account.bytes().all(|b| b.is_ascii_digit()))?.1

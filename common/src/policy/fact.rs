@@ -35,6 +35,11 @@ facts! {
     /// The access key's id.
     UserId "aws:userid",
     PrincipalArn "aws:PrincipalArn",
+    PrincipalAccount "aws:PrincipalAccount",
+    ResourceAccount "aws:ResourceAccount",
+    S3ResourceAccount "s3:ResourceAccount",
+    /// `1.2` or `1.3`, if the client's TLS connection ends at the gateway.
+    TlsVersion "s3:TlsVersion",
     /// `User` or `Anonymous`.
     PrincipalType "aws:PrincipalType",
     /// `REST-HEADER`, `REST-QUERY-STRING` or `POST`.
@@ -49,6 +54,10 @@ facts! {
     RequestObjectTagKeys "s3:RequestObjectTagKeys",
     /// `true` for a write that makes an object, `false` for one that prepares it, such as a part.
     ObjectCreationOperation "s3:ObjectCreationOperation",
+    LockMode "s3:object-lock-mode",
+    LockRetainUntilDate "s3:object-lock-retain-until-date",
+    LockRemainingRetentionDays "s3:object-lock-remaining-retention-days",
+    LockLegalHold "s3:object-lock-legal-hold",
 }
 
 /// Headers that have a condition's key, `s3:` and their name.
@@ -66,6 +75,7 @@ const HEADERS: &[&str] = &[
     "x-amz-metadata-directive",
     "x-amz-object-ownership",
     "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
     "x-amz-server-side-encryption-customer-algorithm",
     "x-amz-storage-class",
     "x-amz-website-redirect-location",

@@ -6,6 +6,7 @@
 mod actions;
 mod condition;
 mod document;
+mod evaluation;
 mod fact;
 mod json;
 mod pattern;
@@ -13,11 +14,15 @@ mod publish;
 
 pub use actions::Level;
 pub use document::{Effect, Policy, Principals, Statement};
+pub use evaluation::{Evaluation, MAX_STEPS};
 pub use fact::Fact;
 pub use publish::{PUBLISHED, WEBSITE, creators, let_create, publish};
 
 /// Longest policy, in bytes, as in S3.
 pub const MAX_POLICY: usize = 20 << 10;
+
+/// The account that all access keys and buckets belong to.
+pub const ACCOUNT: &str = "000000000000";
 
 /// Why a document is no policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +68,7 @@ pub enum Verdict {
 
 /// How policies name an access key.
 pub fn arn_of_key(key: &str) -> String {
-    format!("arn:aws:iam::000000000000:user/{key}")
+    format!("arn:aws:iam::{ACCOUNT}:user/{key}")
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
 //! Texts of a policy with wildcards and variables: `home/${aws:username}/*`.
 
-use super::Facts;
+use super::evaluation::Evaluation;
 use super::fact::Fact;
+
+/// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation.
+const MAX_RESOLVED: usize = super::MAX_POLICY;
 
 /// A text to compare with.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,24 +53,26 @@ impl Pattern {
     }
 
     /// Whether `text` is as the pattern says, for this request.
-    pub(super) fn matches(&self, text: &str, facts: &dyn Facts) -> bool {
-        match self.resolved(facts) {
-            Some(pieces) => matches(&pieces, text, |a, b| a == b),
-            None => false,
-        }
+    pub(super) fn matches(&self, text: &str, request: &Evaluation<'_>) -> bool {
+        self.resolved(request)
+            .is_some_and(|pieces| matches(&pieces, text, |a, b| a == b, || request.spend(1)))
     }
 
     /// The same with `A` and `a` alike.
-    pub(super) fn matches_in_any_case(&self, text: &str, facts: &dyn Facts) -> bool {
-        match self.resolved(facts) {
-            Some(pieces) => matches(&pieces, text, |a, b| a.to_lowercase().eq(b.to_lowercase())),
-            None => false,
-        }
+    pub(super) fn matches_in_any_case(&self, text: &str, request: &Evaluation<'_>) -> bool {
+        let same = |a: char, b: char| a == b || a.to_lowercase().eq(b.to_lowercase());
+        self.resolved(request).is_some_and(|pieces| matches(&pieces, text, same, || request.spend(1)))
     }
 
-    /// For patterns without variables.
+    /// For patterns without variables, and for action and bucket names only: these are short, so no steps are counted.
     pub(super) fn matches_any_case(&self, text: &str) -> bool {
-        matches(&self.0, text, |a, b| a.eq_ignore_ascii_case(&b))
+        matches(&self.0, text, |a, b| a.eq_ignore_ascii_case(&b), || true)
+    }
+
+    /// Whether it begins with `start` literally, in any case.
+    pub(super) fn starts_with(&self, start: &str) -> bool {
+        let mut pieces = self.0.iter();
+        start.chars().all(|c| matches!(pieces.next(), Some(Piece::Char(own)) if own.eq_ignore_ascii_case(&c)))
     }
 
     /// Whether it may match something below `folder`, as `bucket/*` does below `bucket`.
@@ -93,7 +98,7 @@ impl Pattern {
     }
 
     /// With the request's own texts in place of the variables. `None` if it lacks one: then nothing matches.
-    fn resolved(&self, facts: &dyn Facts) -> Option<std::borrow::Cow<'_, [Piece]>> {
+    fn resolved(&self, request: &Evaluation<'_>) -> Option<std::borrow::Cow<'_, [Piece]>> {
         if !self.0.iter().any(|piece| matches!(piece, Piece::Variable(..))) {
             return Some((&self.0[..]).into());
         }
@@ -101,7 +106,11 @@ impl Pattern {
         for piece in &self.0 {
             match piece {
                 Piece::Variable(fact, instead) => {
-                    let value = facts.values(fact).into_iter().next().or_else(|| instead.clone())?;
+                    let value = request.values(fact).into_iter().next().or_else(|| instead.clone())?;
+                    if pieces.len() + value.len() > MAX_RESOLVED {
+                        request.spend(usize::MAX);
+                        return None;
+                    }
                     // A `*` in a name is just that.
                     pieces.extend(value.chars().map(Piece::Char));
                 }
@@ -128,29 +137,38 @@ fn variable(inside: &str) -> Result<Piece, String> {
     Ok(Piece::Variable(fact, instead))
 }
 
-/// The last `*` is tried at ever later places; going back to earlier ones could not help.
-fn matches(pattern: &[Piece], text: &str, same: impl Fn(char, char) -> bool) -> bool {
-    let text: Vec<char> = text.chars().collect();
-    let (mut at, mut seen) = (0, 0);
+/// The last `*` is tried at ever later places; going back to earlier ones could not help. `step` ends the search when it
+/// returns `false`.
+fn matches(
+    pattern: &[Piece],
+    text: &str,
+    same: impl Fn(char, char) -> bool,
+    step: impl Fn() -> bool,
+) -> bool {
+    let (mut at, mut rest) = (0, text.chars());
     let mut last_any = None;
-    while seen < text.len() {
+    while let Some(next) = rest.clone().next() {
+        if !step() {
+            return false;
+        }
         match pattern.get(at) {
+            Some(Piece::Any) if at + 1 == pattern.len() => return true,
             Some(Piece::Any) => {
                 at += 1;
-                last_any = Some((at, seen));
+                last_any = Some((at, rest.clone()));
                 continue;
             }
             Some(Piece::One) => {}
-            Some(Piece::Char(c)) if same(*c, text[seen]) => {}
+            Some(Piece::Char(c)) if same(*c, next) => {}
             _ => {
-                let Some((after, from)) = last_any else { return false };
-                last_any = Some((after, from + 1));
-                (at, seen) = (after, from + 1);
+                let Some((after, from)) = &mut last_any else { return false };
+                from.next();
+                (at, rest) = (*after, from.clone());
                 continue;
             }
         }
         at += 1;
-        seen += 1;
+        rest.next();
     }
     pattern[at..].iter().all(|piece| *piece == Piece::Any)
 }
@@ -158,6 +176,7 @@ fn matches(pattern: &[Piece], text: &str, same: impl Fn(char, char) -> bool) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policy::{Facts, MAX_STEPS};
 
     struct Named(&'static str);
 
@@ -184,23 +203,35 @@ mod tests {
             ("a**", "a", true),
             ("A", "a", false),
         ] {
-            assert_eq!(Pattern::plain(pattern).matches(text, &Named("")), wanted, "{pattern} {text}");
+            assert_eq!(
+                Pattern::plain(pattern).matches(text, &Evaluation::new(&Named(""), MAX_STEPS)),
+                wanted,
+                "{pattern} {text}"
+            );
         }
-        assert!(!Pattern::exact("a*").matches("ab", &Named("")));
+        assert!(!Pattern::exact("a*").matches("ab", &Evaluation::new(&Named(""), MAX_STEPS)));
         let many = "a*".repeat(500);
-        assert!(!Pattern::plain(&many).matches(&"a".repeat(499), &Named("")));
+        assert!(!Pattern::plain(&many).matches(&"a".repeat(499), &Evaluation::new(&Named(""), MAX_STEPS)));
     }
 
     #[test]
     fn variables() {
         let parse = |text| Pattern::parse(text, true);
         let home = parse("home/${aws:username}/*").unwrap();
-        assert!(home.matches("home/anna/a", &Named("anna")));
-        assert!(!home.matches("home/bert/a", &Named("anna")));
-        assert!(!home.matches("home/bert/a", &Named("*")), "a name has no wildcards");
-        assert!(parse("${*}${?}${$}").unwrap().matches("*?$", &Named("")));
-        assert!(!parse("a${aws:userid}").unwrap().matches("a", &Named("")), "what is missing is not empty");
-        assert!(parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Named("")));
+        assert!(home.matches("home/anna/a", &Evaluation::new(&Named("anna"), MAX_STEPS)));
+        assert!(!home.matches("home/bert/a", &Evaluation::new(&Named("anna"), MAX_STEPS)));
+        assert!(
+            !home.matches("home/bert/a", &Evaluation::new(&Named("*"), MAX_STEPS)),
+            "a name has no wildcards"
+        );
+        assert!(parse("${*}${?}${$}").unwrap().matches("*?$", &Evaluation::new(&Named(""), MAX_STEPS)));
+        assert!(
+            !parse("a${aws:userid}").unwrap().matches("a", &Evaluation::new(&Named(""), MAX_STEPS)),
+            "what is missing is not empty"
+        );
+        assert!(
+            parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Evaluation::new(&Named(""), MAX_STEPS))
+        );
         for (text, error) in [
             ("${aws:username", "`${aws:username` has no closing bracket"),
             ("${aws:nobody}", "there is no variable `aws:nobody`"),

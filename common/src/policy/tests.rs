@@ -200,3 +200,69 @@ impl Facts for Asks {
         if *fact == Fact::Prefix { vec!["t1/x".into()] } else { Vec::new() }
     }
 }
+
+#[test]
+fn k2v_is_denied_with_the_nearest_s3_action_and_allowed_only_by_name() {
+    for (effect, actions, resource, action, wanted) in [
+        ("Deny", r#""Action": "s3:*""#, "photos/*", "k2v:ReadItem", Verdict::Denied),
+        ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:DeleteBatch", Verdict::Denied),
+        ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:ReadItem", Verdict::Silent),
+        ("Deny", r#""Action": "s3:GetObject""#, "photos/private/*", "k2v:ReadItem", Verdict::Silent),
+        ("Deny", r#""NotAction": "k2v:*""#, "photos/*", "k2v:ReadItem", Verdict::Silent),
+        ("Allow", r#""NotAction": "s3:Delete*""#, "photos", "k2v:DeleteBatch", Verdict::Silent),
+        ("Allow", r#""Action": "*""#, "photos", "k2v:ReadItem", Verdict::Silent),
+        ("Allow", r#""Action": "k2v:Read*""#, "photos", "k2v:ReadItem", Verdict::Allowed),
+        ("Allow", r#""Action": "k2v:Read*""#, "photos/*", "k2v:InsertItem", Verdict::Silent),
+    ] {
+        let statement = format!(
+            r#"{{"Effect": "{effect}", "Principal": "*", {actions}, "Resource": "arn:aws:s3:::{resource}"}}"#
+        );
+        assert_eq!(judge(&policy(&statement), Some(ANNA), action, None), wanted, "{statement} {action}");
+    }
+}
+
+#[test]
+fn the_account_as_principal_denies_every_key_and_allows_none() {
+    let for_account = |effect: &str| {
+        policy(&format!(
+            r#"{{"Effect": "{effect}", "Principal": {{"AWS": "arn:aws:iam::000000000000:root"}}, "Action": "s3:*",
+                "Resource": "arn:aws:s3:::photos/*"}}"#
+        ))
+    };
+    assert_eq!(judge(&for_account("Deny"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::Denied);
+    assert_eq!(judge(&for_account("Deny"), None, "s3:GetObject", Some("a")), Verdict::Silent);
+    assert_eq!(judge(&for_account("Allow"), Some(ANNA), "s3:GetObject", Some("a")), Verdict::Silent);
+    assert_eq!(for_account("Allow").keys().count(), 0);
+}
+
+/// A request with very long headers, which counts the bytes that are fetched.
+struct LongHeaders(std::cell::Cell<usize>);
+
+impl Facts for LongHeaders {
+    fn values(&self, fact: &Fact) -> Vec<String> {
+        let len = if *fact == Fact::Referer { 8000 } else { 16_000 };
+        self.0.set(self.0.get() + len);
+        vec!["a".repeat(len)]
+    }
+}
+
+#[test]
+fn an_evaluation_beyond_the_step_limit_is_a_denial() {
+    let wish = Wish { key: None, action: "s3:GetObject", object: Some("a") };
+    for patterns in [vec!["*${aws:Referer}b".to_owned(); 100], vec!["${aws:Referer}".repeat(130)]] {
+        // The condition is negated, so an aborted match would look like a fulfilled condition.
+        let statement = serde_json::json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*",
+            "Condition": {"StringNotLike": {"aws:UserAgent": patterns}}});
+        let request = LongHeaders(0.into());
+        assert_eq!(policy(&statement.to_string()).judge(&wish, &request), Verdict::Denied);
+        assert!(request.0.get() < 100_000, "{} bytes were fetched", request.0.get());
+    }
+}
+
+#[test]
+fn the_largest_ordinary_policy_stays_within_the_step_limit() {
+    let resources: Vec<String> = (0..600).map(|n| format!("arn:aws:s3:::photos/*.{n}")).collect();
+    let statement = serde_json::json!({"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": resources});
+    let key = format!("{}.599", "k".repeat(1020));
+    assert_eq!(judge(&policy(&statement.to_string()), None, "s3:GetObject", Some(&key)), Verdict::Allowed);
+}

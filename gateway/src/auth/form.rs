@@ -1,8 +1,10 @@
-//! Uploads by HTML form: the policy that a form carries, and its signature. Pure.
+//! Uploads by HTML form: the policy that a form carries, and its signature.
 
 use super::AuthError;
+use super::payload::Payload;
 use super::sigv2;
 use super::sigv4::{ALGORITHM, Credential, SigningKey, equal, parse_signature};
+use super::verify::{AuthConfig, Caller, KeyLookup, Proof, SignatureVersion, credentials_of};
 use crate::http::date;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -36,10 +38,11 @@ pub fn field<'a>(fields: &'a Fields, name: &str) -> Option<&'a str> {
 /// The signature of a form.
 #[derive(Debug)]
 pub struct Signed<'a> {
-    pub access_key: String,
+    access_key: String,
     kind: Kind,
     signature: String,
     policy: &'a str,
+    token: Option<&'a str>,
 }
 
 #[derive(Debug)]
@@ -54,12 +57,13 @@ impl<'a> Signed<'a> {
     pub fn of(fields: &'a Fields) -> Result<Option<Self>, AuthError> {
         let malformed = |text: &str| AuthError::MalformedQuery(text.to_owned());
         let Some(policy) = field(fields, "policy") else { return Ok(None) };
+        let token = field(fields, "x-amz-security-token");
         if let Some(signature) = field(fields, "signature") {
             let id = field(fields, "awsaccesskeyid");
             let id =
                 id.ok_or_else(|| malformed("The form has a signature but no field `AWSAccessKeyId`."))?;
             let (access_key, signature) = (id.to_owned(), signature.to_owned());
-            return Ok(Some(Self { access_key, kind: Kind::Version2, signature, policy }));
+            return Ok(Some(Self { access_key, kind: Kind::Version2, signature, policy, token }));
         }
         let get = |name: &str| {
             field(fields, name)
@@ -81,11 +85,36 @@ impl<'a> Signed<'a> {
             kind: Kind::Version4(credential),
             signature,
             policy,
+            token,
         }))
     }
 
-    /// Whether who has this secret signed the policy.
-    pub fn is_by(&self, secret: &str) -> bool {
+    /// Verifies the signature and returns the signer.
+    pub async fn authenticate(
+        &self,
+        config: &AuthConfig,
+        now_secs: u64,
+        keys: &dyn KeyLookup,
+    ) -> Result<Caller, AuthError> {
+        if matches!(self.kind, Kind::Version2) && !config.version_2 {
+            return Err(AuthError::UnsupportedMechanism);
+        }
+        let (key, session, secret) = credentials_of(now_secs, &self.access_key, self.token, keys).await?;
+        if !self.is_by(secret.as_deref().unwrap_or(&key.secret)) {
+            return Err(AuthError::BadSignature2 { access_key: self.access_key.clone() });
+        }
+        let version =
+            if matches!(self.kind, Kind::Version2) { SignatureVersion::V2 } else { SignatureVersion::V4 };
+        Ok(Caller {
+            key: Some(key),
+            session,
+            payload: Payload::Unsigned,
+            proof: Proof::Form,
+            signature: Some(version),
+        })
+    }
+
+    fn is_by(&self, secret: &str) -> bool {
         let ours = match &self.kind {
             Kind::Version2 => sigv2::sign(secret, self.policy),
             Kind::Version4(credential) => SigningKey::derive(secret, credential).sign(self.policy),
@@ -101,7 +130,8 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
     let text = text.map_err(|_| malformed("it is not base64"))?;
     let policy: Value = serde_json::from_slice(&text)
         .map_err(|error| FormError::Malformed(format!("no valid JSON: {error}")))?;
-    let expiration = policy["expiration"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+    let expiration = policy["expiration"].as_str().filter(|text| !text.contains(' '));
+    let expiration = expiration.and_then(|text| text.parse::<Timestamp>().ok());
     let expiration = expiration.ok_or_else(|| malformed("its expiration is missing or no date"))?;
     if expiration.as_millisecond() < i64::try_from(now_ms).unwrap_or(i64::MAX) {
         return Err(FormError::Expired);
@@ -151,10 +181,14 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
         }
         named.push(name);
     }
-    let is_named =
-        |name: &str| FREE.contains(&name) || name.starts_with("x-ignore-") || named.iter().any(|n| n == name);
-    match fields.iter().find(|(name, _)| !is_named(name)) {
-        Some((name, _)) => Err(FormError::Extra(name.clone())),
+    // A checksum can only make the upload fail.
+    let is_free = |name: &str| {
+        FREE.contains(&name) || name.starts_with("x-ignore-") || name.starts_with("x-amz-checksum-")
+    };
+    // A policy that names no bucket would be valid for all buckets of its key.
+    let mut names = fields.iter().map(|(name, _)| name.as_str()).chain(["bucket"]);
+    match names.find(|name| !is_free(name) && !named.iter().any(|other| other == name)) {
+        Some(name) => Err(FormError::Extra(name.to_owned())),
         None => Ok(size),
     }
 }
@@ -191,7 +225,10 @@ mod tests {
             judge(r#"{"key": "a"}"#, &[("key", "a"), ("x-amz-meta-a", "1")]),
             Err(FormError::Extra("x-amz-meta-a".into()))
         );
-        assert!(judge(r#"{"key": "a"}"#, &[("key", "a"), ("x-ignore-me", "1")]).is_ok());
+        assert!(
+            judge(r#"{"bucket": "photos"}, {"key": "a"}"#, &[("key", "a"), ("x-ignore-me", "1")]).is_ok()
+        );
+        assert_eq!(judge(r#"{"key": "a"}"#, &[("key", "a")]), Err(FormError::Extra("bucket".into())));
         assert!(matches!(judge(r#"{"bucket": "videos"}"#, &[]), Err(FormError::Failed(_))));
     }
 

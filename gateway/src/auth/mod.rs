@@ -20,6 +20,4 @@ pub mod verify;
 pub use error::AuthError;
 pub use payload::Payload;
 pub use public_url::PublicUrl;
-pub use verify::{
-    ACCOUNT, AuthConfig, Caller, KeyLookup, Proof, RequestHead, SignatureVersion, authenticate,
-};
+pub use verify::{AuthConfig, Caller, KeyLookup, Proof, RequestHead, SignatureVersion, authenticate};

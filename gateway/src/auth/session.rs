@@ -6,11 +6,14 @@
 use super::sigv4::{equal, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use hayloft_common::policy::{Facts, Policy, PolicyError, Verdict, Wish};
+use hayloft_common::policy::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 
 /// In front of a token: the form of what follows.
 const FORM: &str = "H1";
+
+/// Longest session policy, in bytes, as in AWS. It is parsed for every request.
+pub const MAX_POLICY: usize = 2048;
 
 /// What a token says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,8 +76,9 @@ impl<'a> Claimed<'a> {
         let (FORM, text, code, None) = (parts.next()?, parts.next()?, parts.next()?, parts.next()) else {
             return None;
         };
-        let session = serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?;
-        Some(Self { session, text, code })
+        let session: Session = serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?;
+        // The holder of a key can make tokens without STS.
+        (session.policy.len() <= MAX_POLICY).then_some(Self { session, text, code })
     }
 
     /// The secret that goes with it, if the token was made with the key's and for this id.
@@ -85,14 +89,9 @@ impl<'a> Claimed<'a> {
 }
 
 impl Narrowed {
-    /// Whether it leaves the caller the right for his wish.
-    pub fn allows(&self, bucket: &str, wish: &Wish<'_>, facts: &dyn Facts) -> bool {
-        self.0.as_ref().is_none_or(|policy| policy.judge_in(bucket, wish, facts) == Verdict::Allowed)
-    }
-
-    /// Whether that depends on an object's tags.
-    pub fn asks_for_tags(&self) -> bool {
-        self.0.as_ref().is_some_and(Policy::asks_for_tags)
+    /// The session policy. Without one the session has all rights of its key.
+    pub fn policy(&self) -> Option<&Policy> {
+        self.0.as_ref()
     }
 }
 

@@ -23,9 +23,6 @@ use std::sync::Arc;
 /// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
 
-/// The one account that all access keys and buckets belong to.
-pub const ACCOUNT: &str = "000000000000";
-
 /// What signatures are checked against.
 #[derive(Debug, Clone)]
 pub struct AuthConfig {
@@ -197,6 +194,15 @@ async fn credentials(
 ) -> Result<Found, AuthError> {
     let token =
         unique(request.headers, "x-amz-security-token").or_else(|| request.query.get("X-Amz-Security-Token"));
+    credentials_of(now_secs, id, token, keys).await
+}
+
+pub(super) async fn credentials_of(
+    now_secs: u64,
+    id: &str,
+    token: Option<&str>,
+    keys: &dyn KeyLookup,
+) -> Result<Found, AuthError> {
     let claimed = match token {
         None => None,
         Some(token) => Some(Claimed::parse(token).ok_or(AuthError::SecurityToken)?),

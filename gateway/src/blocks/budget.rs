@@ -5,7 +5,7 @@
 //! starve the other. A client that holds memory and stands still gives it up when others want it ([`Budget::wanted`]).
 
 use crate::error::DomainError;
-use crate::limits::MEMORY_WAIT;
+use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,6 +20,9 @@ pub(crate) struct Memory {
     /// For bodies that are known to fit in a row.
     pub(crate) small: Budget,
     pub(crate) downloads: Budget,
+    /// For XML bodies. Anonymous callers have their own, so that they can't hold what signed requests need.
+    pub(crate) documents: Budget,
+    pub(crate) anonymous_documents: Budget,
 }
 
 impl Memory {
@@ -30,6 +33,11 @@ impl Memory {
             uploads: Budget::new(half - half / 4, "uploads: no buffer memory is free"),
             small: Budget::new(half / 4, "small uploads: no buffer memory is free"),
             downloads: Budget::new(half, "downloads: no buffer memory is free"),
+            documents: Budget::new(DOCUMENT_MEMORY, "request bodies: no buffer memory is free"),
+            anonymous_documents: Budget::new(
+                ANONYMOUS_DOCUMENT_MEMORY,
+                "request bodies: no buffer memory is free",
+            ),
         }
     }
 }

@@ -1,16 +1,19 @@
 //! A folder as one file: all objects below a prefix, as a ZIP archive that is made while it is sent.
+//!
+//! Objects that the caller may not read are left out.
 
 use super::Console;
 use super::answer::{Answer, Denied};
 use super::zip::Zip;
-use crate::access::Answer as Verdict;
 use crate::auth::Caller;
-use crate::domain::{DomainError, Gateway, ListRequest, ListStart, Listed, Right, Standing};
-use crate::front::{self, Action, RequestFacts};
+use crate::authorize::{self, AccessRequest, NotAuthorized, Permit, Requester};
+use crate::domain::{DomainError, Gateway, ListRequest, ListStart, Listed, OpenObject};
 use crate::http::body::ResponseBody;
 use crate::http::percent::encode;
 use crate::http::query::Query;
 use crate::http::server::RequestInfo;
+use crate::s3::actions::{self, Call};
+use crate::s3::operation::{GET_OBJECT, LIST_OBJECTS};
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use futures::StreamExt as _;
@@ -21,8 +24,6 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc::{self, Sender};
 
-const LIST: Action = Action { name: "s3:ListBucket", right: Right::Read };
-const READ: Action = Action { name: "s3:GetObject", right: Right::Read };
 /// Pieces that wait for the line.
 const WAITING: usize = 4;
 
@@ -57,29 +58,23 @@ impl Console {
         let bucket =
             query.get("bucket").ok_or_else(|| Denied::bad("the query parameter `bucket` is missing"))?;
         let prefix = query.get("prefix").unwrap_or_default().to_owned();
-        let facts = RequestFacts {
-            caller: &caller,
-            headers: &request.headers,
-            query: &query,
-            peer: &info.peer,
-            tls: info.tls,
-            now_secs: self.now_secs(),
-            creates: None,
-            version: None,
-            tags: &[],
-        };
-        let (standing, _) = front::may(&self.gateway, &facts, LIST, bucket, None).await?;
-        // Whoever may read all is asked once, not for each object.
-        let may_read = front::ask(&standing, &facts, READ, Some(&prefix)) == Verdict::Yes;
-        if !may_read {
-            return Err(DomainError::AccessDenied { bucket: bucket.to_owned(), need: Right::Read }.into());
+        let requester = Requester::new(caller, &request.headers, info, self.now_secs());
+        // The archive lists with a prefix and nothing else, whatever other parameters the request has.
+        let listed = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
+        let list =
+            access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
+        if list.snapshot.is_some() {
+            return Err(Denied::bad("a folder of a snapshot can't be downloaded as an archive"));
         }
+        let listing = authorize::authorize(&self.gateway, list).await.map_err(DomainError::from)?;
+        let read = access_request(&requester, Call::plain(&GET_OBJECT, bucket, &prefix))?;
+        authorize::admit(&self.gateway, &read, &[]).await.map_err(DomainError::from)?;
         let folder = prefix.trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
         let name = format!("{}.zip", folder.unwrap_or(bucket));
         let (sender, mut pieces) = mpsc::channel(WAITING);
         let gateway = self.gateway.clone();
         self.env.spawn("archive", async move {
-            if let Err(Ended::Failed(error)) = write(&gateway, &standing, &prefix, &sender).await {
+            if let Err(Ended::Failed(error)) = write(&gateway, &listing, &prefix, &sender).await {
                 // The connection breaks, so that nobody takes a part for the whole.
                 let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
             }
@@ -95,30 +90,51 @@ impl Console {
     }
 }
 
+fn access_request(requester: &Requester, call: Call<'_>) -> Result<AccessRequest, DomainError> {
+    actions::access_request(requester.clone(), call).map_err(|error| DomainError::Internal(error.to_string()))
+}
+
+/// Opens a listed object as a GetObject of its own. `None` if that is denied, or the object was deleted meanwhile.
+async fn open(gateway: &Gateway, listing: &Permit, key: &str) -> Result<Option<OpenObject>, DomainError> {
+    let AccessRequest { requester, bucket, .. } = listing.request();
+    let read = access_request(requester, Call::plain(&GET_OBJECT, bucket, key))?;
+    let permit = match authorize::authorize(gateway, read).await {
+        Ok(permit) => permit,
+        Err(NotAuthorized::Denied { .. }) => {
+            // A caller who has lost all access gets a broken download, not an archive that looks complete.
+            listing.confirm(gateway).await?;
+            return Ok(None);
+        }
+        Err(NotAuthorized::Failed(error)) => return Err(error),
+    };
+    match gateway.objects.open(permit.bucket(), key, None).await {
+        Ok(open) => Ok(permit.check_object(open.head.headers()).is_ok().then_some(open)),
+        Err(DomainError::NoSuchKey { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
 async fn send(to: &Sender<io::Result<Bytes>>, bytes: impl Into<Bytes>) -> Result<(), Gone> {
     to.send(Ok(bytes.into())).await.map_err(|_| Gone)
 }
 
 async fn write(
     gateway: &Arc<Gateway>,
-    standing: &Standing,
+    listing: &Permit,
     prefix: &str,
     to: &Sender<io::Result<Bytes>>,
 ) -> Result<(), Ended> {
-    let bucket = &standing.bucket;
+    let bucket = listing.bucket();
     // Names in the archive begin with the folder itself.
     let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
     let (mut zip, mut start) = (Zip::default(), ListStart::Beginning);
     loop {
         let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
+        listing.confirm(gateway).await.map_err(DomainError::from)?;
         let page = gateway.objects.list(bucket, list).await?;
         for listed in page.entries {
             let Listed::Entry(entry) = listed else { continue };
-            let open = match gateway.objects.open(bucket, &entry.key, None).await {
-                // Deleted meanwhile.
-                Err(DomainError::NoSuchKey { .. }) => continue,
-                open => open?,
-            };
+            let Some(open) = open(gateway, listing, &entry.key).await? else { continue };
             let version = &open.head.version;
             let name = entry.key.get(above..).unwrap_or(&entry.key).trim_start_matches('/');
             send(to, zip.begin(name, version.size, version.modified_ms)).await?;

@@ -90,6 +90,8 @@ pub struct RequestInfo {
     pub peer: String,
     /// Whether it came over TLS.
     pub tls: bool,
+    /// `1.2` or `1.3`, if the client's TLS connection ends here.
+    pub tls_version: Option<&'static str>,
     /// Its place among the requests under way.
     pub slot: Slot,
 }
@@ -254,12 +256,18 @@ async fn serve_connection(
 ) {
     let config = &shared.config;
     let is_tls = tls.is_some();
+    let mut tls_version = None;
     let stream = match tls {
         None => stream,
         Some(tls) => {
             let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(stream);
             match tokio::time::timeout(config.header_timeout, handshake).await {
-                Ok(Ok(stream)) => Box::new(stream) as BoxStream,
+                Ok(Ok(stream)) => {
+                    let is_latest =
+                        stream.get_ref().1.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3);
+                    tls_version = Some(if is_latest { "1.3" } else { "1.2" });
+                    Box::new(stream) as BoxStream
+                }
                 Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
                 Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
             }
@@ -281,6 +289,7 @@ async fn serve_connection(
                 id: hex::encode_upper(shared.env.random_bytes::<8>()),
                 peer: peer.clone(),
                 tls: is_tls,
+                tls_version,
                 slot: Slot::default(),
             };
             async move { Ok::<_, Infallible>(serve_request(shared, request, info, active).await) }
@@ -345,7 +354,12 @@ async fn serve_request(
 ) -> Response<TrackedBody> {
     let config = &shared.config;
     let (mut parts, body) = request.into_parts();
+    let connected = info.tls_version.map(|_| info.peer.clone());
     proxies::see_through(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
+    if connected.is_some_and(|peer| peer != info.peer) {
+        // That is the proxy's connection, not the client's.
+        info.tls_version = None;
+    }
     let began = shared.env.now();
     shared.observer.started(config.api);
     let mut report = Report {

@@ -71,6 +71,10 @@ pub struct BatchItem {
 }
 
 impl BatchItem {
+    pub fn is_deletion(&self) -> bool {
+        self.v.is_none()
+    }
+
     /// The write; `index` is its place in the batch, for errors.
     pub fn into_insert(self, index: usize) -> K2vResult<Insert> {
         let seen = match &self.ct {

@@ -15,8 +15,9 @@ pub mod route;
 
 use crate::auth::payload::Payload;
 use crate::auth::{AuthConfig, AuthError};
-use crate::domain::{DomainError, Gateway, Right};
-use crate::front::{self, Accepted, Action, Api, Front, FrontError, Head, Place, RequestFacts};
+use crate::authorize::{self, AccessRequest, Requester};
+use crate::domain::{DomainError, Gateway};
+use crate::front::{Accepted, Api, Front, FrontError, Head, Place};
 use crate::http::body::ResponseBody;
 use crate::http::percent;
 use error::{K2vFailure, K2vResult};
@@ -26,12 +27,7 @@ use http::{HeaderMap, Response};
 use request::K2vRequest;
 use route::{Operation, Target};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-
-/// Behind what took longer, rights are asked for again.
-const SHORT: Duration = Duration::from_secs(5);
 
 /// The handler of the K2V port.
 pub type K2vApi = Front<K2v>;
@@ -79,35 +75,24 @@ impl Api for K2v {
                 return Err(FrontError::Auth(AuthError::Anonymous).into());
             }
             check_headers(&head.headers)?;
-            let right = if operation.writes() { Right::Write } else { Right::Read };
-            let action = Action { name: operation.name(), right };
             let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
-            let facts = RequestFacts {
-                caller: &caller,
-                headers: &head.headers,
-                query: &head.query,
-                peer: &info.peer,
-                tls: info.tls,
-                now_secs,
-                creates: None,
-                version: None,
-                tags: &[],
-            };
-            let standing = front::may(&self.gateway, &facts, action, &target.bucket, None).await?.0;
-            let (bucket, was_given) = (standing.bucket, right.is_in(standing.given));
-            let (began, name, key) =
-                (Instant::now(), target.bucket.clone(), caller.key.map(|key| key.id.clone()));
+            let requester = Requester::new(caller, &head.headers, &info, now_secs);
+            let wanted = AccessRequest::new(requester, &target.bucket, operation.action());
+            if wanted.snapshot.is_some() {
+                // Items have no versions.
+                return Err(DomainError::NoSuchBucket { name: target.bucket }.into());
+            }
+            let permit =
+                Arc::new(authorize::authorize(&self.gateway, wanted).await.map_err(DomainError::from)?);
             let Head { query, headers, .. } = head;
             let (body, slot) = (body.into(), info.slot);
-            let request = K2vRequest { operation, target, query, headers, payload, body, slot };
-            let answer =
-                op::Call { gateway: &self.gateway, bucket: &bucket, stop: &self.stop }.run(request).await?;
-            if was_given && began.elapsed() > SHORT {
-                // A poll may have waited for minutes: what it tells is for who may read it now.
-                let standing = self.gateway.control.standing(key.as_ref(), &name, false).await?;
-                if !right.is_in(standing.given) {
-                    return Err(DomainError::AccessDenied { bucket: name, need: right }.into());
-                }
+            let request =
+                K2vRequest { operation, target, query, headers, payload, body, slot, permit: permit.clone() };
+            let call = op::Call { gateway: &self.gateway, bucket: permit.bucket(), stop: &self.stop };
+            let answer = call.run(request).await?;
+            if !operation.writes() {
+                // A poll may have waited for minutes: its result is only for callers who may read it now.
+                permit.confirm(&self.gateway).await.map_err(DomainError::from)?;
             }
             Ok(answer)
         })

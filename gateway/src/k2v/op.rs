@@ -5,7 +5,7 @@ use super::error::{K2vFailure, K2vResult, TOKEN};
 use super::json;
 use super::request::{K2vRequest, header_text};
 use super::route::Operation;
-use crate::domain::{Bucket, Claimed, Gateway, K2vDelete, K2vSearch};
+use crate::domain::{Bucket, Claimed, DomainError, Gateway, K2vDelete, K2vSearch};
 use crate::http::body::ResponseBody;
 use crate::limits::{K2V_INDEX_PAGE, MAX_K2V_INDEX_PAGE};
 use bytes::Bytes;
@@ -211,6 +211,12 @@ impl Call<'_> {
     async fn insert_batch(&self, mut request: K2vRequest) -> Answer {
         let body = request.receive(self.gateway, self.max_batch(), JSON_TIMES).await?;
         let items: Vec<json::BatchItem> = json::parse(body.get())?;
+        let delete = Operation::DeleteItem.action();
+        if items.iter().any(json::BatchItem::is_deletion) && !request.permit.allows(delete) {
+            return Err(
+                DomainError::AccessDenied { bucket: self.bucket.name.clone(), need: delete.right }.into()
+            );
+        }
         let inserts = items
             .into_iter()
             .enumerate()

@@ -3,7 +3,8 @@
 use super::error::{K2vFailure, K2vResult};
 use super::route::{Operation, Target};
 use crate::auth::payload::{self, Payload};
-use crate::domain::{Body, Claimed, Gateway};
+use crate::authorize::Permit;
+use crate::domain::{Body, Claimed, DomainError, Gateway};
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
 use crate::http::server::Slot;
@@ -12,8 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
+use std::sync::Arc;
 
-/// An authenticated request.
+/// An authorized request.
 pub(super) struct K2vRequest {
     pub(super) operation: Operation,
     pub(super) target: Target,
@@ -23,6 +25,7 @@ pub(super) struct K2vRequest {
     /// Never locked: the mutex makes the stream `Sync`.
     pub(super) body: Mutex<RequestBody>,
     pub(super) slot: Slot,
+    pub(super) permit: Arc<Permit>,
 }
 
 /// A header's value, if it is given once and is text.
@@ -72,6 +75,7 @@ impl K2vRequest {
         if md5.is_some_and(|expected| Md5::digest(data.get())[..] != expected[..]) {
             return Err(K2vFailure::new(400, "BadDigest", "the body's MD5 is not the one announced"));
         }
+        self.permit.confirm(gateway).await.map_err(DomainError::from)?;
         Ok(data)
     }
 }

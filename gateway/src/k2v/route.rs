@@ -1,6 +1,8 @@
 //! From method, path and query to an operation: one table, and nothing that it does not know passes.
 
 use super::error::{K2vFailure, K2vResult};
+use crate::authorize::Action;
+use crate::domain::Right;
 use crate::http::percent;
 use crate::http::query::Query;
 use http::Method;
@@ -15,6 +17,12 @@ macro_rules! operations {
             /// Its name, also in metrics.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
+            }
+
+            /// Its action in policies.
+            pub fn action(self) -> Action {
+                let name = match self { $(Self::$name => concat!("k2v:", stringify!($name)),)* };
+                Action { name, right: if self.writes() { Right::Write } else { Right::Read } }
             }
 
             /// The query parameters it takes.

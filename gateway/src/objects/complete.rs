@@ -192,10 +192,11 @@ fn verify(
     if matches {
         return Ok(());
     }
+    let suffix = |count| expected.parts.map(|_| format!("-{count}")).unwrap_or_default();
     Err(DomainError::BadChecksum {
         algorithm: found.algorithm,
-        expected: hex::encode(&expected.value),
-        found: hex::encode(&found.value),
+        expected: hex::encode(&expected.value) + &suffix(expected.parts.unwrap_or_default()),
+        found: hex::encode(&found.value) + &suffix(parts.len()),
     })
 }
 

@@ -39,7 +39,7 @@ impl Objects {
             }
             Ok(())
         };
-        self.change_headers(bucket, key, Some(name), change).await
+        self.change_headers(bucket, key, Some(name), change).await.map(drop)
     }
 
     /// Deletes a version, or a delete marker, for good, unless it is locked. If it was the latest, the one before takes its

@@ -113,6 +113,11 @@ impl Objects {
             || self.latest_marker(bucket, key).await?.is_some())
     }
 
+    /// Whether reading a key would ask the bucket's origin.
+    pub async fn is_only_in_origin(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        Ok(self.origin(bucket).await?.is_some() && !self.is_known(bucket, key).await?)
+    }
+
     /// An object that is not here, for GET.
     pub(super) async fn open_elsewhere(
         &self,

@@ -13,6 +13,7 @@ use crate::limits::MAX_OUTDATED_TRIES;
 use crate::rows::compare_and_set::ConditionalWrite;
 use crate::rows::read::Reading;
 use crate::store::row_bytes;
+use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
     Headers, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
 };
@@ -206,18 +207,18 @@ impl Objects {
     }
 
     /// Changes what is stored with an object besides its bytes, unless `change` refuses. It stays the same version, with its date.
-    /// 2 R, or 3.
+    /// Returns its id. 2 R, or 3.
     pub async fn change_headers(
         &self,
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
         change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
-    ) -> Result<(), DomainError> {
+    ) -> Result<VersionId, DomainError> {
         check_key(key)?;
         self.have(bucket, key).await?;
         let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
-        let mut took_effect = false;
+        let (mut took_effect, mut id) = (false, None);
         for _ in 0..MAX_OUTDATED_TRIES {
             if write.ready().await? {
                 // Others have built upon an earlier try, and may not have seen all that went along with it: once more, on what they left.
@@ -240,11 +241,11 @@ impl Objects {
             let rows = match changed {
                 Ok(rows) => rows,
                 Err(_) if !write.give_up().await? => continue,
-                Err(_) if took_effect => return Ok(()),
-                Err(error) => return Err(error),
+                Err(error) => return id.filter(|_| took_effect).ok_or(error),
             };
+            id = rows.last().and_then(ObjectRow::live).map(|version| version.id);
             if write_rows(&mut write, &rows).await? && write.written() == Some(write.stamp()) {
-                return Ok(());
+                return id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
             }
         }
         Err(write.gave_up())

@@ -8,6 +8,7 @@ use crate::domain::{BodyFault, DomainError};
 use crate::front::{FrontError, Place};
 use crate::http::body::ResponseBody;
 use crate::http::date;
+use hayloft_common::schema::setting::Refusal as SettingRefusal;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 pub(super) const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -249,9 +250,9 @@ impl From<DomainError> for S3Error {
             D::BadChecksum { expected, found, .. } => Self::new(Code::BadDigest, text)
                 .with("ExpectedDigest", expected)
                 .with("CalculatedDigest", found),
-            D::BadDigest | D::ChecksumMismatch { .. } => Self::new(Code::BadDigest, text),
+            D::BadDigest => Self::new(Code::BadDigest, text),
             D::MissingTrailer => Self::new(Code::MalformedTrailerError, text),
-            D::WrongObjectSize { .. } | D::UnverifiableChecksum { .. } => {
+            D::WrongObjectSize { .. } | D::UnverifiableChecksum { .. } | D::ChecksumMismatch { .. } => {
                 Self::new(Code::InvalidRequest, text)
             }
             D::IncompleteBody { .. } => Self::new(Code::IncompleteBody, text),
@@ -319,6 +320,23 @@ fn body_code(fault: BodyFault) -> Code {
         BodyFault::Malformed => Code::InvalidRequest,
         BodyFault::BadTrailer => Code::MalformedTrailerError,
         BodyFault::Revoked => Code::AccessDenied,
+    }
+}
+
+impl From<SettingRefusal> for S3Error {
+    fn from(why: SettingRefusal) -> Self {
+        let text = why.to_string();
+        match why {
+            SettingRefusal::Tag(_) => Self::new(Code::InvalidTag, text),
+            SettingRefusal::Malformed(_) => Self::malformed_xml(text),
+            SettingRefusal::Period { .. } => Self::new(Code::InvalidRetentionPeriod, text),
+            SettingRefusal::Lacking(what) => Self::not_implemented(what),
+            SettingRefusal::Argument(_) => Self::new(Code::InvalidArgument, text),
+            SettingRefusal::Policy(_) => Self::new(Code::MalformedPolicy, text),
+            SettingRefusal::Request(_) | SettingRefusal::TooLarge { .. } => {
+                Self::new(Code::InvalidRequest, text)
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! None may panic; what they can say about the result, they assert.
 
-use super::op::parse_copy_source;
+use super::copy_source::parse_copy_source;
 use super::operation::Level;
 use super::route::route;
 use super::xml;

@@ -1,13 +1,13 @@
 //! Headers that are stored with an object and given back: content headers and user metadata.
 
 use super::error::{Code, S3Error, S3Result};
+pub use crate::access::{ACL, acl_of};
 pub use crate::domain::TAGS;
 use crate::domain::UPLOAD;
 use crate::http::date;
 use crate::http::query::Query;
 use hayloft_common::limits::MAX_USER_METADATA;
 use hayloft_common::schema::Headers;
-use hayloft_common::schema::setting::AccessList;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Stored as sent and given back.
@@ -19,20 +19,12 @@ const CONTENT: [&str; 6] = [
     "content-type",
     "expires",
 ];
-/// Under which name an object's ACL stands among its headers. It is never given back with them.
-pub const ACL: &str = "x-amz-acl";
 /// Where the website sends visitors of the object.
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
 /// The one kind of encryption by the server: by its disks.
 pub const AES256: &str = "AES256";
 /// The type of an object that was stored without one.
 const DEFAULT_TYPE: &str = "binary/octet-stream";
-
-/// The ACL of an object with these headers.
-pub fn acl_of(headers: &[(String, String)]) -> AccessList {
-    let stored = headers.iter().find(|(name, _)| name == ACL);
-    stored.and_then(|(_, acl)| acl.parse().ok()).unwrap_or_default()
-}
 
 /// The headers to store with an object.
 pub fn to_store(headers: &HeaderMap) -> S3Result<Headers> {

@@ -1,20 +1,25 @@
 //! The S3 interface: from an HTTP request to a call of the domain, and back.
 //!
-//! After the steps that all interfaces share ([`crate::front`]) come strict headers, rights, operation. Nothing of the body is
-//! read before the last. What would change an operation and can't be done is refused by name ([`route`], [`strict`]).
+//! After the steps that all interfaces share ([`crate::front`]) come authorization ([`actions`]), strict headers and the
+//! operation. No object data is read before the last. What would change an operation and can't be done is refused by name ([`route`], [`strict`]).
 //!
 //! Written by hand and not on the crate s3s (0.14.1), which takes time from the system's clock alone, drops parameters and headers that
 //! its model lacks instead of refusing them, believes headers that were not signed, and has no signatures for K2V. With all that in front
 //! of it, only the XML of some twenty small documents would be left to it.
 
+pub mod actions;
 mod answer;
 pub mod checksum;
+pub mod conceal;
 pub mod condition;
 mod config;
+pub mod copy_source;
 mod encryption;
 pub mod error;
+mod form;
 pub mod fuzzing;
 pub mod headers;
+mod object_lock;
 pub mod op;
 pub mod operation;
 pub mod operations;
@@ -22,23 +27,26 @@ mod patience;
 pub mod request;
 pub mod route;
 pub mod strict;
+mod tags;
 pub mod unknown;
 pub mod xml;
 
 pub use answer::S3Response;
 pub use config::S3Config;
-pub(crate) use op::tags_of;
+pub(crate) use tags::tags_of;
 
 use crate::auth::{Payload, PublicUrl};
+use crate::authorize::Requester;
 use crate::domain::Gateway;
 use crate::front::{Accepted, Api, Front, Head, Place};
 use crate::http::percent;
+use crate::http::query::Query;
 use crate::http::vhost;
 use error::{Code, S3Error, S3Result};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
-use http::{HeaderMap, HeaderName, HeaderValue};
-use operation::Level;
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use operation::{Level, Who};
 use operations::Row;
 use request::S3Request;
 use std::sync::Arc;
@@ -56,6 +64,17 @@ impl S3Api {
     pub fn new(gateway: Arc<Gateway>, env: Env, config: S3Config) -> Self {
         let auth = config.auth.clone();
         Self::of(S3 { gateway: gateway.clone(), config: Arc::new(config) }, gateway, env, auth)
+    }
+}
+
+impl S3 {
+    /// Turns a PostObject request into the PutObject request that its form stands for.
+    async fn unpack_form(&self, request: &mut S3Request) -> S3Result<form::Reply> {
+        let reply = form::unpack(request, &self.config, self.gateway.as_ref()).await?;
+        request.query = Query::default();
+        request.operation =
+            &route::route(&Method::PUT, Level::Object, &request.query, &HeaderMap::new())?.operation;
+        Ok(reply)
     }
 }
 
@@ -103,33 +122,36 @@ impl Api for S3 {
             let Accepted { operation: asked, mut caller, now_secs, head, body, info } = request;
             let Asked { row, target: Target { bucket, object }, headers } = asked;
             let (operation, headers) = (&row.operation, headers.unwrap_or(head.headers));
-            strict::check(operation, &headers, self.config.disks_are_encrypted)?;
-            self.config.unknown.check(operation, &headers, &head.query)?;
             let url = match &self.config.auth.public {
                 Some(PublicUrl { scheme, host, path }) => format!("{scheme}://{host}{path}{}", head.path),
                 None => [if info.tls { "https://" } else { "http://" }, &head.host, &head.path].concat(),
             };
             let (query, body) = (head.query, body.into());
             let payload = std::mem::replace(&mut caller.payload, Payload::Unsigned);
-            let (peer, tls) = (info.peer, info.tls);
-            let request = S3Request {
+            let mut request = S3Request {
                 operation,
-                caller,
+                requester: Requester::new(caller, &headers, &info, now_secs),
                 bucket,
                 object,
                 query,
                 headers,
                 url,
                 id: info.id,
-                peer,
-                tls,
-                now_secs,
+                allowed_sizes: None,
                 payload,
                 body,
             };
+            if operation.caller == Who::Form {
+                let reply = Box::pin(self.unpack_form(&mut request)).await?;
+                let response =
+                    Box::pin(op::run(self.gateway.clone(), self.config.clone(), request, &row.function));
+                return Ok(reply.response(response.await?));
+            }
             let change = operation.changes_bucket().then(|| {
-                let who =
-                    request.caller.key.as_ref().map_or("the operator", |key| &key.name.value).to_owned();
+                let requester = &request.requester;
+                let without_key =
+                    if requester.is_operator() { "the operator" } else { "an anonymous caller" };
+                let who = requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
                 (who, format!("{} {}", operation.name, request.bucket))
             });
             let response = op::run(self.gateway.clone(), self.config.clone(), request, &row.function).await?;

@@ -1,7 +1,6 @@
 //! What is known of an operation of S3. The table of them all: [`super::operations`].
 
 use crate::domain::Right;
-use crate::front::Action;
 
 /// What a path names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +15,7 @@ pub enum Level {
 pub enum Who {
     /// Any key: it concerns no bucket that is there already.
     Key,
-    /// Whom its body names.
+    /// The signer of a form, which is then authorized as a PutObject.
     Form,
     /// Keys with this right on the bucket, and whom its policy lets.
     Right(Right),
@@ -41,34 +40,27 @@ pub struct Operation {
     pub caller: Who,
 }
 
+/// The operations as which copy sources, websites, ZIP downloads and the entries of DeleteObjects are authorized.
+pub static GET_OBJECT: Operation =
+    Operation::implied("GetObject", Level::Object, "s3:GetObject", Right::Read);
+pub static DELETE_OBJECT: Operation =
+    Operation::implied("DeleteObject", Level::Object, "s3:DeleteObject", Right::Write);
+pub static LIST_OBJECTS: Operation =
+    Operation::implied("ListObjectsV2", Level::Bucket, "s3:ListBucket", Right::Read);
+
 impl Operation {
+    /// An operation that is only authorized, never routed.
+    const fn implied(name: &'static str, level: Level, action: &'static str, right: Right) -> Self {
+        let caller = Who::Right(right);
+        Self { name, method: "", level, selected_by: &[], with: &[], takes: &[], lacks: &[], action, caller }
+    }
+
     /// The right of a key that allows it; none where any key may, or its body says who asks.
     pub fn right(&self) -> Option<Right> {
         match self.caller {
             Who::Right(right) => Some(right),
             Who::Key | Who::Form => None,
         }
-    }
-
-    /// The question that is asked before it.
-    pub fn asks(&self, right: Right) -> Action {
-        Action { name: self.action, right }
-    }
-
-    /// The same where a version is named.
-    pub fn asks_of_version(&self, right: Right) -> Action {
-        let name = match self.action {
-            "s3:GetObject" => "s3:GetObjectVersion",
-            "s3:GetObjectAcl" => "s3:GetObjectVersionAcl",
-            "s3:GetObjectAttributes" => "s3:GetObjectVersionAttributes",
-            "s3:GetObjectTagging" => "s3:GetObjectVersionTagging",
-            "s3:PutObjectAcl" => "s3:PutObjectVersionAcl",
-            "s3:PutObjectTagging" => "s3:PutObjectVersionTagging",
-            "s3:DeleteObject" => "s3:DeleteObjectVersion",
-            "s3:DeleteObjectTagging" => "s3:DeleteObjectVersionTagging",
-            other => other,
-        };
-        Action { name, right }
     }
 
     /// Whether it makes, changes or deletes a bucket, not only what is in it.
@@ -80,11 +72,6 @@ impl Operation {
     pub fn creates(&self) -> Option<bool> {
         let prepares = ["CreateMultipartUpload", "UploadPart", "UploadPartCopy"];
         (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))
-    }
-
-    /// Whether it is about objects that only its body names.
-    pub fn is_of_many(&self) -> bool {
-        self.level == Level::Bucket && self.action == "s3:DeleteObject"
     }
 
     /// Whether it may take longer than clients wait for the head of an answer.

@@ -66,9 +66,6 @@ macro_rules! function {
     (Key $($path:ident)::+) => {
         Function::Alone(|cx| Box::pin(op::$($path)::+(cx)))
     };
-    (Form $($path:ident)::+) => {
-        Function::Alone(|cx| Box::pin(op::$($path)::+(cx)))
-    };
     ($right:ident $($path:ident)::+) => {
         Function::OnBucket(|cx, bucket| Box::pin(op::$($path)::+(cx, bucket)))
     };
@@ -172,7 +169,7 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         lacks [ETAGS, DATES]
         ("s3:DeleteObject", Write) => delete::many;
 
-    POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => form::post;
+    POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => put::object;
 
     GET Object ListParts by ["uploadId"]
         takes ["max-parts", "part-number-marker", "encoding-type"],
@@ -257,6 +254,11 @@ const fn of_setting(
     Row { operation, function }
 }
 
+/// The action that deletes a setting. It is the one that puts it, except for the website.
+const fn to_delete(put: &'static str) -> &'static str {
+    if matches!(put.as_bytes(), b"s3:PutBucketWebsite") { "s3:DeleteBucketWebsite" } else { put }
+}
+
 /// Rows: a setting's type, the operations that read, write and delete it, their action behind `s3:Get` and `s3:Put`, and what is
 /// answered while it is not set.
 macro_rules! settings {
@@ -266,7 +268,7 @@ macro_rules! settings {
                 Function::OnBucket(|cx, bucket| Box::pin(setting::get::<$setting>(cx, bucket, $unset)))),
             of_setting((stringify!($put), "PUT"), &[$setting::NAME], (concat!("s3:Put", $action), Right::Owner),
                 Function::OnBucket(|cx, bucket| Box::pin(setting::put::<$setting>(cx, bucket)))),
-            $(of_setting((stringify!($delete), "DELETE"), &[$setting::NAME], (concat!("s3:Put", $action), Right::Owner),
+            $(of_setting((stringify!($delete), "DELETE"), &[$setting::NAME], (to_delete(concat!("s3:Put", $action)), Right::Owner),
                 Function::OnBucket(|cx, bucket| Box::pin(setting::delete::<$setting>(cx, bucket)))),)?
         ],)*]
     };
@@ -391,6 +393,15 @@ mod tests {
             lacks.is_empty() && invents.is_empty(),
             "deploy/docs/s3.md lacks {lacks:?} and invents {invents:?}"
         );
+    }
+
+    #[test]
+    fn implied_operations_are_authorized_like_their_rows() {
+        use crate::s3::operation::{DELETE_OBJECT, GET_OBJECT, LIST_OBJECTS};
+        for implied in [&GET_OBJECT, &DELETE_OBJECT, &LIST_OBJECTS] {
+            let row = all().find(|operation| operation.name == implied.name).unwrap();
+            assert_eq!((row.action, row.caller, row.level), (implied.action, implied.caller, implied.level));
+        }
     }
 
     #[test]

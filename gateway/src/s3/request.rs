@@ -4,10 +4,12 @@ use super::error::{Code, S3Error, S3Result};
 use super::headers::text_of;
 use super::operation::Operation;
 use super::{checksum, condition};
+use crate::auth::AuthError;
 use crate::auth::payload::{self, Payload, TrailerSink};
-use crate::auth::{AuthError, Caller};
+use crate::authorize::Requester;
 use crate::domain::{
-    self, Body, BodyChecks, Condition, DomainError, Expected, Mark, Precondition, VersionName,
+    self, Body, BodyChecks, BodyError, BodyFault, Condition, DomainError, Expected, Gateway, Mark,
+    Precondition, Room, VersionName,
 };
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
@@ -20,12 +22,13 @@ use hayloft_common::schema::KeyRow;
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// An authenticated request.
 pub struct S3Request {
     pub operation: &'static Operation,
-    pub caller: Caller,
+    pub requester: Requester,
     /// Empty for requests on the service.
     pub bucket: String,
     /// Empty for requests on a bucket.
@@ -37,11 +40,8 @@ pub struct S3Request {
     /// `https://host/path`, for `Location`.
     pub url: String,
     pub id: String,
-    /// The client's address and port.
-    pub peer: String,
-    pub tls: bool,
-    /// The cluster's time when it came, in seconds since the epoch.
-    pub now_secs: u64,
+    /// The sizes that a form's policy allows for its file.
+    pub(super) allowed_sizes: Option<RangeInclusive<u64>>,
     pub(super) payload: Payload,
     /// Never locked: the mutex makes the stream `Sync`, so that `&S3Request` may live across an await.
     pub(super) body: Mutex<RequestBody>,
@@ -50,7 +50,7 @@ pub struct S3Request {
 impl S3Request {
     /// The key that signed it, for operations that only keys have.
     pub fn key(&self) -> S3Result<&Arc<KeyRow>> {
-        self.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
+        self.requester.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
     }
 
     /// The condition of a write, and which call of the client makes it: SDKs say so, the same for each try.
@@ -59,7 +59,7 @@ impl S3Request {
     }
 
     pub fn with_call(&self, holds: Precondition) -> Condition {
-        let call = self.headers.get("amz-sdk-invocation-id").zip(self.caller.key.as_ref());
+        let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
         let mark = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
             Mark::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
         };
@@ -176,20 +176,23 @@ impl S3Request {
         Ok((BodyChecks { length, md5: self.content_md5()?, checksum: sum.request }, sum.trailer))
     }
 
-    /// Most bytes that the body has, by what is announced.
-    pub(super) fn most_bytes(&self, limit: usize) -> S3Result<usize> {
-        let announced = self.announced_length()?.and_then(|length| usize::try_from(length).ok());
-        Ok(announced.unwrap_or(limit).min(limit))
-    }
-
     /// The data of an object or part, verified as it streams.
     pub fn into_body(self, length: u64, trailer: Option<TrailerSink>) -> Body {
-        payload::verified(self.body.into_inner(), self.payload, length, trailer)
+        let body = payload::verified(self.body.into_inner(), self.payload, length, trailer);
+        match self.allowed_sizes {
+            Some(sizes) => within(body, sizes),
+            None => body,
+        }
     }
 
     /// Reads the whole body, at most `limit` bytes, and verifies it. `digest_needed`: refuse a body that nothing
     /// protects.
-    pub async fn read_xml(&mut self, limit: usize, digest_needed: bool) -> S3Result<Vec<u8>> {
+    pub(super) async fn read_xml(
+        &mut self,
+        limit: usize,
+        digest_needed: bool,
+        (gateway, room): (&Gateway, &mut Room),
+    ) -> S3Result<Vec<u8>> {
         let sum = checksum::of_body(&self.headers, self.has_trailers())?;
         let md5 = self.content_md5()?;
         let is_signed = !matches!(self.payload, Payload::Unsigned | Payload::Chunked { signer: None, .. });
@@ -214,6 +217,7 @@ impl S3Request {
             if data.len() + piece.len() > limit {
                 return Err(too_large(limit));
             }
+            gateway.grow_room(room, data.len() + piece.len()).await?;
             data.extend_from_slice(&piece);
         }
         if md5.is_some_and(|expected| Md5::digest(&data)[..] != expected) {
@@ -237,6 +241,33 @@ impl S3Request {
         }
         Ok(data)
     }
+}
+
+/// The body, with an error as soon as it is too long, or at its end if it is too short.
+fn within(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
+    let (mut seen, mut has_ended) = (0, false);
+    let wrong = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));
+    let next = move |task: &mut std::task::Context<'_>| {
+        if has_ended {
+            return std::task::Poll::Ready(None);
+        }
+        let next = body.poll_next_unpin(task).map(|piece| {
+            seen += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
+            match piece {
+                _ if seen > *sizes.end() => {
+                    wrong(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
+                }
+                None if seen < *sizes.start() => wrong(
+                    BodyFault::BelowLimit,
+                    "Your proposed upload is smaller than the minimum allowed size",
+                ),
+                piece => piece,
+            }
+        });
+        has_ended = matches!(next, std::task::Poll::Ready(None | Some(Err(_))));
+        next
+    };
+    futures::stream::poll_fn(next).boxed()
 }
 
 fn too_large(limit: usize) -> S3Error {

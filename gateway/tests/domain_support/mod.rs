@@ -10,9 +10,9 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::{BucketRow, KeyId};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::auth::{Caller, Payload, Proof};
+use hayloft_gateway::authorize::{self, AccessRequest, Action, Requester};
 use hayloft_gateway::domain::{Body, BodyChecks, Bucket, DomainError, Gateway, PutDone, PutObject, Right};
-use hayloft_gateway::front::{self, Action, RequestFacts};
-use hayloft_gateway::http::query::Query;
+use hayloft_gateway::http::server::{RequestInfo, Slot};
 use hayloft_gateway::limits::DomainConfig;
 use md5::{Digest as _, Md5};
 use std::sync::Arc;
@@ -122,18 +122,14 @@ pub(crate) async fn authorize(
     let key = Some(gateway.control.key(key).await?);
     let caller =
         Caller { key, session: None, payload: Payload::Unsigned, proof: Proof::Header, signature: None };
-    let (headers, query) = (http::HeaderMap::new(), Query::default());
-    let facts = RequestFacts {
-        caller: &caller,
-        headers: &headers,
-        query: &query,
-        peer: "",
+    let info = RequestInfo {
+        id: String::new(),
+        peer: String::new(),
         tls: false,
-        now_secs: 0,
-        creates: None,
-        version: None,
-        tags: &[],
+        tls_version: None,
+        slot: Slot::default(),
     };
-    let action = Action { name: "s3:DeleteBucket", right };
-    Ok(front::may(gateway, &facts, action, name, None).await?.0.bucket)
+    let requester = Requester::new(caller, &http::HeaderMap::new(), &info, 0);
+    let wanted = AccessRequest::new(requester, name, Action { name: "s3:DeleteBucket", right });
+    Ok(authorize::authorize(gateway, wanted).await?.bucket().clone())
 }

@@ -224,7 +224,13 @@ pub(crate) async fn call(admin: &Admin, endpoint: Endpoint, body: Value) -> (Sta
         .header("authorization", format!("Bearer {TOKEN}"))
         .body(futures::stream::iter([Ok(Bytes::from(body))]).boxed())
         .unwrap();
-    let info = RequestInfo { id: "test".into(), peer: "test".into(), tls: false, slot: Slot::default() };
+    let info = RequestInfo {
+        id: "test".into(),
+        peer: "test".into(),
+        tls: false,
+        tls_version: None,
+        slot: Slot::default(),
+    };
     let response = HttpHandler::handle(admin, request, info).await;
     let status = response.status();
     let bytes = response.into_body().collect().await.unwrap().to_bytes();

@@ -11,8 +11,8 @@ use futures::future::{BoxFuture, join_all};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{Headers, Lock};
 use hayloft_gateway::domain::{
-    BodyChecks, Bucket, Deletion, DomainError, Gateway, ListVersions, Listed, Precondition, PutObject,
-    VersionName, VersionStart,
+    BodyChecks, Bucket, DeleteOutcome, Deletion, DomainError, Gateway, ListVersions, Listed, Precondition,
+    PutObject, VersionName, VersionStart,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -179,6 +179,35 @@ impl Act<'_> {
         drop(self.call("remove version", remove, |_| Some(Did::Removed(version))).await);
     }
 
+    /// Deletes several versions by one request, as DeleteObjects does. Each has its own outcome.
+    async fn remove_batch(&self, versions: BTreeSet<VersionId>) {
+        let wanted = versions.clone();
+        let remove =
+            move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<Vec<DeleteOutcome>> {
+                Box::pin(async move {
+                    let deletion = |id| Deletion {
+                        key: key.clone(),
+                        version: Some(VersionName::Kept(id)),
+                        ..Deletion::default()
+                    };
+                    Ok(gateway.objects.remove_many(&bucket, wanted.into_iter().map(deletion).collect()).await)
+                })
+            };
+        let log = &self.site.world.log;
+        let start = log.now();
+        let result = self.call("remove versions", remove, |_| None).await;
+        for (n, version) in versions.into_iter().enumerate() {
+            let outcome = match &result {
+                Ok(entries) => outcome(&entries[n].result.clone().map_err(Failure::Domain)),
+                Err(_) => outcome(&result),
+            };
+            log.event(self.who, format!("in that batch, {version}: {outcome:?}"));
+            self.note(|key| {
+                key.events.push(Event { did: Did::Removed(version), start, end: log.now(), outcome });
+            });
+        }
+    }
+
     /// Changes what is stored with a version.
     async fn change(
         &self,
@@ -194,7 +223,7 @@ impl Act<'_> {
                     Ok(())
                 };
                 let name = Some(VersionName::Kept(version));
-                gateway.objects.change_headers(&bucket, &key, name, change).await
+                gateway.objects.change_headers(&bucket, &key, name, change).await.map(drop)
             })
         };
         outcome(&self.call(operation, work, |_| did).await)
@@ -447,7 +476,10 @@ pub(super) async fn run(site: Site, shelf: Shelf, client: usize, until: Duration
                 act.put(len, condition).await;
             }
             (35..42, _) => act.delete().await,
-            (42..60, Some(version)) => act.remove(version).await,
+            (42..56, Some(version)) => act.remove(version).await,
+            (56..60, Some(_)) => {
+                act.remove_batch((0..4).filter_map(|_| shelf.draw(key, random)).collect()).await;
+            }
             (60..66, Some(version)) => act.hold(version, true).await,
             (66..70, Some(version)) => act.hold(version, false).await,
             (70..73, Some(version)) => act.mark(version).await,

@@ -2,10 +2,10 @@
 //!
 //! An object's stands among its stored headers, and is never given back with them.
 
-use super::{Context, denied, empty, owner, xml_response};
+use super::{Context, empty, owner, xml_response};
 use crate::access::AclRefusal;
 use crate::auth::{AuthError, KeyLookup as _};
-use crate::domain::{Bucket, DomainError, Right};
+use crate::domain::{Bucket, DomainError};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::headers::{ACL as HEADER, acl_of, text_of};
@@ -309,11 +309,8 @@ pub(in crate::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> S3Res
 }
 
 pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let name = cx.request.version()?;
-    let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, name, None).await?;
-    if !cx.may_by_acl(head.headers(), Permission::ReadAcp) {
-        return Err(denied(&cx.request));
-    }
+    let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
+    cx.check_object(&head)?;
     let (acl, bucket_owner) = (acl_of(head.headers()), Owner::of_bucket(&cx).await?);
     let ownership = ownership(&cx, &bucket).await?;
     // An object's writer is not recorded.
@@ -361,23 +358,13 @@ pub(super) async fn of_new_bucket(cx: &Context) -> S3Result<AccessList> {
 }
 
 pub(in crate::s3) async fn put_object(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let name = cx.request.version()?;
-    if cx.asks_object {
-        let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, name, None).await?;
-        if !cx.may_by_acl(head.headers(), Permission::WriteAcp) {
-            return Err(denied(&cx.request));
-        }
-    }
     let owner = Owner::caller(&cx);
     let acl = wanted(&mut cx, &owner.id).await?;
     let change = |headers: &mut Headers| {
-        if !cx.may_by_acl(headers, Permission::WriteAcp) {
-            return Err(DomainError::AccessDenied { bucket: bucket.name.clone(), need: Right::Write });
-        }
         set(headers, &acl);
         Ok(())
     };
-    cx.gateway.objects.change_headers(&bucket, cx.object_key()?, name, change).await?;
+    cx.change_headers(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }
 

@@ -19,7 +19,7 @@ struct Page {
 
 pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let request = &cx.request;
-    let name = request.version()?;
+    let name = cx.version();
     let mut wanted = Vec::new();
     for value in request.headers.get_all("x-amz-object-attributes") {
         wanted.extend(value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|a| !a.is_empty()));
@@ -44,6 +44,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };
+    cx.check_object(&head)?;
     let mut response = xml_response(document(&head, &wanted, &page));
     set(response.headers_mut(), "last-modified", &date::http(head.version.modified_ms));
     cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;

@@ -13,8 +13,6 @@ use hayloft_common::schema::setting::{
 use http::StatusCode;
 use std::sync::Arc;
 
-/// Longest body of CreateBucket.
-const MAX_BODY: usize = 64 << 10;
 const OWNERSHIP: &str = "x-amz-object-ownership";
 
 pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
@@ -55,9 +53,9 @@ pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
     Ok(xml_response(xml))
 }
 
-pub(in crate::s3) async fn create(mut cx: Context) -> S3Result<S3Response> {
-    let body = cx.read_xml(MAX_BODY, false).await?;
-    let (settings, has_lock) = (initial_settings(&cx, &body).await?, lock::is_wanted(&cx)?);
+pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
+    let (settings, has_lock) =
+        (initial_settings(&cx, cx.bucket_configuration()).await?, lock::is_wanted(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
     if !settings.is_empty() {
         control.check_nodes()?;

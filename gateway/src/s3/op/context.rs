@@ -1,78 +1,44 @@
-//! What the functions of operations work on, and what they have in common.
+//! What the functions of operations have in common.
 
-use crate::auth::{ACCOUNT, AuthError};
-use crate::domain::{Bucket, Checksum, DomainError, Gateway, Keeps, ObjectHead, Room, Standing, VersionName};
-use crate::front::RequestFacts;
+use super::authorized::Context;
+use crate::auth::AuthError;
+use crate::domain::{Bucket, Checksum, DomainError, Keeps, ObjectHead, VersionName};
 use crate::http::body::ResponseBody;
-use crate::limits::{CONTROL_TOLD, IN_LINE_BYTES};
+use crate::limits::CONTROL_TOLD;
 use crate::s3::answer::Running;
 use crate::s3::error::{Code, DELETE_MARKER, S3Error, S3Result, VERSION_ID};
-use crate::s3::headers::acl_of;
 use crate::s3::request::S3Request;
 use crate::s3::xml::XmlWriter;
-use crate::s3::{S3Config, S3Response, checksum};
+use crate::s3::{S3Response, checksum};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
-use hayloft_common::policy::Wish;
-use hayloft_common::schema::setting::Permission;
+use hayloft_common::policy::ACCOUNT;
+use hayloft_common::schema::Headers;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use std::sync::Arc;
-
-/// An operation under way: what every function here works on.
-pub(in crate::s3) struct Context {
-    pub(super) gateway: Arc<Gateway>,
-    pub(super) config: Arc<S3Config>,
-    pub(super) request: S3Request,
-    /// For a body that is read whole, and what is made of it.
-    pub(super) room: Option<Room>,
-    /// What the caller is to the request's bucket, if that is there already.
-    pub(super) standing: Option<Standing>,
-    /// Whether the object itself says if he may read it.
-    pub(super) asks_object: bool,
-    /// The moment of the snapshot that is asked for instead of the bucket.
-    pub(super) snapshot: Option<u64>,
-}
 
 impl Context {
-    /// Reads the whole body, as [`S3Request::read_xml`] does, in memory that was claimed.
-    pub(super) async fn read_xml(&mut self, limit: usize, digest_needed: bool) -> S3Result<Vec<u8>> {
-        let bytes = self.request.most_bytes(limit)?;
-        if bytes > IN_LINE_BYTES {
-            // The text, and the tree that is made of it.
-            self.room = Some(self.gateway.room(3 * bytes).await?);
-        }
-        self.request.read_xml(limit, digest_needed).await
-    }
-
-    /// Refuses what temporary credentials don't leave to their holder, where it concerns no bucket that is there.
-    pub(super) fn check_session(&self, action: &str) -> S3Result<()> {
-        let (caller, bucket) = (&self.request.caller, &self.request.bucket);
-        let wish = Wish { key: None, action, object: None };
-        match &caller.session {
-            Some(session) if !session.allows(bucket, &wish, &self.facts()) => Err(denied(&self.request)),
-            _ => Ok(()),
-        }
-    }
-
-    /// What the bucket's policy may ask.
-    pub(super) fn facts(&self) -> RequestFacts<'_> {
-        facts_of(&self.request)
-    }
-
-    /// Refuses an object that its own ACL does not open, where nothing else does.
+    /// Refuses an object that its ACL or its tags close to the caller.
     pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
-        if self.may_by_acl(head.headers(), Permission::Read) { Ok(()) } else { Err(denied(&self.request)) }
+        self.permit()?.check_object(head.headers()).map_err(|error| self.refusal(error))
     }
 
-    /// Whether the caller may do that with an object that has these headers, if its ACL is what says so.
-    pub(super) fn may_by_acl(&self, headers: &[(String, String)], permission: Permission) -> bool {
-        let asked = self.standing.as_ref().filter(|_| self.asks_object);
-        asked.is_none_or(|standing| standing.rules.opens(&acl_of(headers), permission, self.key()))
+    /// Changes the stored headers of the authorized version, if its ACL and tags allow that at the time. Returns its id.
+    pub(super) async fn change_headers(
+        &self,
+        bucket: &Bucket,
+        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+    ) -> S3Result<VersionId> {
+        let permit = self.permit()?;
+        let checked = |headers: &mut Headers| {
+            permit.check_object(headers)?;
+            change(headers)
+        };
+        Ok(self.gateway.objects.change_headers(bucket, self.object_key()?, self.version(), checked).await?)
     }
 
     /// The id of the caller's access key.
     pub(super) fn key(&self) -> Option<&str> {
-        self.request.caller.key.as_deref().map(|key| key.id.0.as_str())
+        self.request.requester.key_id()
     }
 
     /// The object's key, if it is one.
@@ -131,25 +97,6 @@ pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
     }
 }
 
-/// Whether an object's own ACL opens it to a caller with this key, or with none.
-pub(crate) fn opens(standing: &Standing, head: &ObjectHead, key: Option<&str>) -> bool {
-    standing.rules.opens(&acl_of(head.headers()), Permission::Read, key)
-}
-
-pub(super) fn facts_of(request: &S3Request) -> RequestFacts<'_> {
-    RequestFacts {
-        caller: &request.caller,
-        headers: &request.headers,
-        query: &request.query,
-        peer: &request.peer,
-        tls: request.tls,
-        now_secs: request.now_secs,
-        creates: request.operation.creates(),
-        version: request.version().ok().flatten(),
-        tags: &[],
-    }
-}
-
 /// Makes a write one of a new name, for a caller who may do no other.
 pub(super) fn only_new(running: Running) -> Running {
     Box::pin(async move {
@@ -158,14 +105,14 @@ pub(super) fn only_new(running: Running) -> Running {
 }
 
 /// For who may write new names only.
-pub(super) fn not_new() -> S3Error {
+fn not_new() -> S3Error {
     let text = "Access Denied: you may write new names only, and there is an object of this name.";
     S3Error::new(Code::AccessDenied, text)
 }
 
 /// The same whatever exists.
-pub(super) fn denied(request: &S3Request) -> S3Error {
-    if request.caller.key.is_none() {
+fn denied(request: &S3Request) -> S3Error {
+    if request.requester.caller.key.is_none() {
         return AuthError::Anonymous.into();
     }
     S3Error::new(Code::AccessDenied, "Access Denied").with("BucketName", &request.bucket)
@@ -228,7 +175,7 @@ pub(super) fn write_checksum(xml: &mut XmlWriter, sum: Option<&Checksum>, parts:
 
 /// Id and name of the owner: the only one there is, for the caller, is himself. Strangers are told of nobody.
 pub(super) fn owner(request: &S3Request) -> (&str, &str) {
-    let key = request.caller.key.as_deref();
+    let key = request.requester.caller.key.as_deref();
     key.map_or(("anonymous", "anonymous"), |key| (key.id.0.as_str(), key.name.value.as_str()))
 }
 

@@ -2,88 +2,44 @@
 
 use super::get::conditions;
 use super::{
-    Context, acl, lifecycle, lock, set, set_expiry, set_new_version, snapshot, tags, write_checksum,
-    xml_response,
+    Context, acl, lifecycle, lock, set, set_expiry, set_new_version, tags, write_checksum, xml_response,
 };
-use crate::access::Answer;
-use crate::domain::{Bucket, CopyObject, DomainError, Keeps, ObjectHead, Right, UploadRef, VersionName};
-use crate::front::{self, Action, RequestFacts};
+use crate::authorize::Permit;
+use crate::domain::{Bucket, CopyObject, DomainError, Keeps, ObjectHead, UploadRef, VersionName};
 use crate::http::conditional::Verdict;
-use crate::http::{date, percent, range};
+use crate::http::{date, range};
+use crate::s3::copy_source::{COPY_SOURCE, CopySource, parse_copy_source};
 use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
 use crate::s3::headers::{self, REDIRECT};
 use crate::s3::xml::XmlWriter;
-use crate::s3::{S3Response, checksum};
+use crate::s3::{S3Response, checksum, conceal};
 use hayloft_common::schema::Headers;
 use std::sync::Arc;
 
-/// What `x-amz-copy-source` names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopySource {
-    pub bucket: String,
-    pub key: String,
-    pub version: Option<VersionName>,
-}
-
-/// Parses `/bucket/key?versionId=ID`, percent-encoded, with or without the first slash.
-pub fn parse_copy_source(text: &str) -> S3Result<CopySource> {
-    let name = "x-amz-copy-source";
-    // A question mark in the key is encoded: a bare one begins the query.
-    let (path, version) = text.split_once("?versionId=").map_or((text, None), |(p, v)| (p, Some(v)));
-    let invalid = |_| S3Error::argument(name, text, "Invalid version id specified");
-    let version = version.map(|version| version.parse().map_err(invalid)).transpose()?;
-    // As in a query: S3 takes `+` for a space here.
-    let path = percent::decode(path, true)
-        .map_err(|e| S3Error::argument(name, text, format!("Invalid copy source encoding: {e}.")))?;
-    let path = path.strip_prefix('/').unwrap_or(&path);
-    match path.split_once('/') {
-        Some((bucket, key)) if !bucket.is_empty() && !key.is_empty() => {
-            Ok(CopySource { bucket: bucket.to_owned(), key: key.to_owned(), version })
-        }
-        _ => Err(S3Error::argument(
-            name,
-            text,
-            "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
-        )),
-    }
-}
-
 /// Finds the source and judges its conditions.
-async fn open_source(cx: &Context) -> S3Result<(Arc<Bucket>, CopySource, ObjectHead)> {
+async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)> {
     let request = &cx.request;
-    let source = parse_copy_source(request.header("x-amz-copy-source")?.unwrap_or_default())?;
+    let source = parse_copy_source(request.header(COPY_SOURCE)?.unwrap_or_default())?;
+    let permit = cx.authorize_source(&source).await?;
     super::check_owner(request, "x-amz-source-expected-bucket-owner")?;
-    let (bucket, snapshot) = snapshot::split(&source.bucket);
-    let is_old = source.version.is_some() || snapshot.is_some();
-    let name = if is_old { "s3:GetObjectVersion" } else { "s3:GetObject" };
-    let read = Action { name, right: Right::Read };
-    let facts = RequestFacts { version: source.version, ..cx.facts() };
-    let (standing, answer) = front::may(&cx.gateway, &facts, read, bucket, Some(&source.key)).await?;
-    let bucket = standing.bucket.clone();
-    let objects = &cx.gateway.objects;
-    let version = match (source.version, snapshot) {
-        (None, Some(snapshot)) => {
-            let at_ms = snapshot::moment(&cx.gateway, &bucket, snapshot).await?;
-            Some(objects.version_at(&bucket, &source.key, at_ms).await?)
-        }
-        (version, _) => version,
+    let head = async {
+        let objects = &cx.gateway.objects;
+        objects.have(permit.bucket(), &source.key).await?;
+        objects.head_version(permit.bucket(), &source.key, permit.version(), None).await
     };
-    objects.have(&bucket, &source.key).await?;
-    let found = objects.head_version(&bucket, &source.key, version, None).await;
-    let head = match found {
-        // A delete marker can't be a source.
-        Err(error @ DomainError::DeleteMarker { .. }) => {
-            return Err(S3Error::new(Code::InvalidRequest, error.to_string()));
-        }
-        found => found?,
-    };
-    if answer == Answer::AskObject && !super::opens(&standing, &head, cx.key()) {
-        return Err(super::denied(request));
-    }
+    let head = head.await.map_err(|error| {
+        let error = match error {
+            // A delete marker can't be a source.
+            DomainError::DeleteMarker { .. } => S3Error::new(Code::InvalidRequest, error.to_string()),
+            error => error.into(),
+        };
+        conceal::error(&permit, error)
+    })?;
+    permit.check_object(head.headers()).map_err(|error| cx.refusal(error))?;
     let verdict = conditions(&request.headers, "x-amz-copy-source-")?
         .judge(&head.version.etag, head.version.modified_ms / 1000);
     match verdict {
-        Verdict::Proceed => Ok((bucket, source, head)),
+        Verdict::Proceed => Ok((permit, source, head)),
         Verdict::NotModified => {
             Err(precondition_failed("x-amz-copy-source-If-None-Match or -If-Modified-Since"))
         }
@@ -112,8 +68,8 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     // S3 enforces the limits on metadata even when the directive leaves it unused.
     let replaced = Some(headers::to_store(&request.headers)?).filter(|_| replace);
     let condition = request.condition()?;
-    let (source_bucket, source, head) = open_source(&cx).await?;
-    let is_latest = source.version.is_none() && snapshot::split(&source.bucket).1.is_none();
+    let (source_permit, source, head) = open_source(&cx).await?;
+    let (source_bucket, is_latest) = (source_permit.bucket(), source_permit.version().is_none());
     let to_itself = source_bucket.id() == bucket.id() && source.key == key && is_latest;
     if to_itself && !replace && redirect.is_none() && !request.headers.contains_key("x-amz-storage-class") {
         return Err(S3Error::new(
@@ -126,7 +82,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
         .unwrap_or_else(|| head.headers().to_vec());
     // The ACL is the copy's own.
     acl::add(&cx, &mut stored).await?;
-    tags::copy(&cx, replace_tags, head.headers(), &mut stored)?;
+    tags::copy(&cx, replace_tags, (&source_permit, head.headers()), &mut stored).await?;
     lock::add(&cx, &bucket, &mut stored).await?;
     // A copy has a full-object checksum, even if the source's is composite.
     let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
@@ -143,7 +99,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     let written = (done.size, done.modified_ms);
     let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
-    tell_source(&cx, &mut response, &source_bucket, &head).await?;
+    tell_source(&cx, &mut response, source_bucket, &head).await?;
     Ok(response)
 }
 
@@ -187,7 +143,7 @@ pub(in crate::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3
             Some(range.first..range.last.saturating_add(1))
         }
     };
-    let (source_bucket, _, head) = open_source(&cx).await?;
+    let (source_permit, _, head) = open_source(&cx).await?;
     let target = UploadRef { bucket, key: cx.object_key()?.to_owned(), upload };
     let done = cx.gateway.objects.copy_part(target, number, &head, range).await?;
     let mut xml = XmlWriter::with_root("CopyPartResult");
@@ -197,39 +153,13 @@ pub(in crate::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3
     }
     xml.close("CopyPartResult");
     let mut response = xml_response(xml);
-    tell_source(&cx, &mut response, &source_bucket, &head).await?;
+    tell_source(&cx, &mut response, source_permit.bucket(), &head).await?;
     Ok(response)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::*;
-
-    #[test]
-    fn copy_sources_are_decoded_once() {
-        for (text, bucket, key) in [
-            ("b/k", "b", "k"),
-            ("/b/k/l", "b", "k/l"),
-            ("b/a%20%2B%3Fx%252F", "b", "a +?x%2F"),
-            ("b%2Fk", "b", "k"),
-            ("b/a+b", "b", "a b"),
-            ("b/k?versionId=null", "b", "k"),
-            ("b//k", "b", "/k"),
-        ] {
-            let source = parse_copy_source(text).unwrap();
-            assert_eq!((source.bucket.as_str(), source.key.as_str()), (bucket, key), "{text}");
-        }
-        for (text, code) in [
-            ("", Code::InvalidArgument),
-            ("b", Code::InvalidArgument),
-            ("b/", Code::InvalidArgument),
-            ("b/%zz", Code::InvalidArgument),
-            ("b/k?versionId=3", Code::InvalidArgument),
-        ] {
-            assert_eq!(parse_copy_source(text).unwrap_err().code, code, "{text}");
-        }
-    }
 
     #[test]
     fn a_redirect_is_not_copied() {
@@ -238,12 +168,5 @@ mod tests {
         let both = with_redirect(&source, Some("/x".into())).unwrap();
         assert_eq!(both.len(), 2);
         assert_eq!(with_redirect(&both, None).unwrap(), source);
-    }
-
-    proptest! {
-        #[test]
-        fn any_copy_source_is_taken(text in any::<String>()) {
-            let _ = parse_copy_source(&text);
-        }
     }
 }

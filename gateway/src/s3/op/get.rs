@@ -27,7 +27,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
         Some(RangeSpec::Suffix(_)) => None,
     };
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
-    let open = match cx.version(&bucket).await? {
+    let open = match cx.version() {
         None => objects.open_at(&bucket, key, part, wanted).await,
         Some(name) => Box::pin(objects.open_version(&bucket, key, name, part)).await,
     };
@@ -57,7 +57,7 @@ pub fn answer_read(headers: &HeaderMap, query: &Query, open: OpenObject) -> S3Re
 
 pub(in crate::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let part = prepare(&cx)?;
-    let name = cx.version(&bucket).await?;
+    let name = cx.version();
     let head = match cx.gateway.objects.head_version(&bucket, cx.object_key()?, name, part).await {
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),

@@ -256,7 +256,7 @@ pub(in crate::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3Result
 /// Writes the key that created an upload as `element`, or the caller if that is not recorded.
 pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &UploadEntry, request: &S3Request) {
     // Anonymous callers are not told the ids of access keys.
-    match upload.initiator.as_ref().filter(|_| request.caller.key.is_some()) {
+    match upload.initiator.as_ref().filter(|_| request.requester.caller.key.is_some()) {
         Some(initiator) => {
             xml.open(element).text("ID", &initiator.id).text("DisplayName", &initiator.name).close(element);
         }

@@ -1,47 +1,24 @@
 //! Object lock: whether a bucket has it, and what keeps a version from being deleted.
 //!
-//! Whoever may write may lock, and lock longer. To take a protection away needs more: the owner's right, or a policy that allows the
-//! action by its name.
+//! The write right is enough to set or extend a lock. Removing one needs the owner right, or a policy that allows the action.
 
 use super::{Context, empty, setting, told, xml_response};
-use crate::access::Answer;
+use crate::authorize::{Action, Permit};
 use crate::domain::{Bucket, DomainError, Right};
-use crate::front::{self, Action};
 use crate::s3::S3Response;
+use crate::s3::actions::Document;
 use crate::s3::error::{Code, S3Error, S3Result};
-use crate::s3::headers::text_of;
-use crate::s3::xml::{self, XmlWriter};
-use hayloft_common::date::{read_iso, write_iso};
+use crate::s3::object_lock::of_request;
+use crate::s3::xml::XmlWriter;
+use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::{
     Enabled, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
 };
-use hayloft_common::schema::{Headers, LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, Lock, Retention, RetentionMode};
-use http::{HeaderMap, StatusCode};
-use serde::Deserialize;
+use hayloft_common::schema::{Headers, Lock, RetentionMode};
+use http::StatusCode;
 use std::sync::Arc;
 
-const MAX_BODY: usize = 4 << 10;
 const IN_NEW_BUCKET: &str = "x-amz-bucket-object-lock-enabled";
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "PascalCase")]
-struct RetentionBody {
-    mode: Option<RetentionMode>,
-    retain_until_date: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "PascalCase")]
-struct HoldBody {
-    status: Hold,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-enum Hold {
-    On,
-    Off,
-}
 
 pub(in crate::s3) async fn get_configuration(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let text = "Object Lock configuration does not exist for this bucket";
@@ -86,45 +63,9 @@ async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
 
-fn until(text: &str, now_ms: u64) -> S3Result<u64> {
-    let date = read_iso(text).ok_or_else(|| {
-        S3Error::argument(LOCK_UNTIL, text, "The retain until date must be provided in ISO 8601 format")
-    })?;
-    let past = || S3Error::argument(LOCK_UNTIL, text, "The retain until date must be in the future!");
-    if date > now_ms { Ok(date) } else { Err(past()) }
-}
-
-/// What the headers of a write ask for.
-fn of_request(headers: &HeaderMap, now_ms: u64) -> S3Result<Lock> {
-    let retention = match (text_of(headers, LOCK_MODE)?, text_of(headers, LOCK_UNTIL)?) {
-        (None, None) => None,
-        (Some(mode), Some(date)) => {
-            let mode = match mode {
-                "GOVERNANCE" => RetentionMode::Governance,
-                "COMPLIANCE" => RetentionMode::Compliance,
-                other => return Err(S3Error::argument(LOCK_MODE, other, "Unknown wormMode directive.")),
-            };
-            Some(Retention { mode, until_ms: until(date, now_ms)? })
-        }
-        _ => {
-            let text = "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
-            return Err(S3Error::argument(LOCK_MODE, "", text));
-        }
-    };
-    let legal_hold = match text_of(headers, LOCK_HOLD)? {
-        None => None,
-        Some("ON") => Some(true),
-        Some("OFF") => Some(false),
-        Some(other) => {
-            return Err(S3Error::argument(LOCK_HOLD, other, "Legal Hold must be either of 'ON' or 'OFF'"));
-        }
-    };
-    Ok(Lock { retention, legal_hold })
-}
-
 /// Locks what a request is to store as it says, or else as the bucket does. What `headers` say of the source of a copy ends there.
 pub(super) async fn add(cx: &Context, bucket: &Bucket, headers: &mut Headers) -> S3Result<()> {
-    let now_ms = cx.request.now_secs * 1000;
+    let now_ms = cx.request.requester.now_secs * 1000;
     let mut lock = of_request(&cx.request.headers, now_ms)?;
     let rules = if lock == Lock::default() {
         configuration(cx, bucket).await?
@@ -136,23 +77,22 @@ pub(super) async fn add(cx: &Context, bucket: &Bucket, headers: &mut Headers) ->
     Ok(())
 }
 
-fn may_take_away(cx: &Context, name: &'static str, key: &str) -> bool {
-    let action = Action { name, right: Right::Owner };
-    let may = |standing| front::ask(standing, &cx.facts(), action, Some(key)) == Answer::Yes;
-    cx.standing.as_ref().is_some_and(may)
-}
-
-/// Whether the caller wants to end a governance before its time, and may.
-pub(super) fn bypasses(cx: &Context, key: &str) -> S3Result<bool> {
+/// Whether the request asks to bypass governance retention, and the permit allows that.
+pub(super) fn bypasses(cx: &Context, permit: &Permit) -> S3Result<bool> {
     let header = cx.request.header("x-amz-bypass-governance-retention")?;
     let wanted = header.is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    Ok(wanted && may_take_away(cx, "s3:BypassGovernanceRetention", key))
+    Ok(wanted && permit.allows(Action { name: "s3:BypassGovernanceRetention", right: Right::Owner }))
+}
+
+/// The lock in the request's body.
+fn wanted(cx: &Context) -> Lock {
+    if let Document::Lock(lock) = cx.document() { *lock } else { Lock::default() }
 }
 
 async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
     check_bucket(cx, bucket).await?;
-    let name = cx.request.version()?;
-    let head = cx.gateway.objects.head_version(bucket, cx.object_key()?, name, None).await?;
+    let head = cx.gateway.objects.head_version(bucket, cx.object_key()?, cx.version(), None).await?;
+    cx.check_object(&head)?;
     Ok(Lock::of(head.headers()))
 }
 
@@ -169,18 +109,10 @@ pub(in crate::s3) async fn get_retention(cx: Context, bucket: Arc<Bucket>) -> S3
     Ok(xml_response(xml))
 }
 
-pub(in crate::s3) async fn put_retention(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let name = cx.request.version()?;
-    let body: RetentionBody = xml::read_document(&cx.read_xml(MAX_BODY, false).await?, "Retention")?;
+pub(in crate::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     check_bucket(&cx, &bucket).await?;
-    let now_ms = cx.request.now_secs * 1000;
-    let next = match (body.mode, body.retain_until_date) {
-        (None, None) => None,
-        (Some(mode), Some(date)) => Some(Retention { mode, until_ms: until(&date, now_ms)? }),
-        _ => return Err(S3Error::malformed_xml("a Retention has a Mode and a RetainUntilDate, or neither")),
-    };
-    let key = cx.object_key()?;
-    let bypass = bypasses(&cx, key)?;
+    let (key, next, now_ms) = (cx.object_key()?, wanted(&cx).retention, cx.request.requester.now_secs * 1000);
+    let bypass = bypasses(&cx, cx.permit()?)?;
     let change = |headers: &mut Headers| {
         let lock = Lock::of(headers);
         if !lock.may_become(next, now_ms, bypass) {
@@ -190,7 +122,7 @@ pub(in crate::s3) async fn put_retention(mut cx: Context, bucket: Arc<Bucket>) -
         Lock { retention: next, ..lock }.set(headers);
         Ok(())
     };
-    cx.gateway.objects.change_headers(&bucket, key, name, change).await?;
+    cx.change_headers(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -201,12 +133,10 @@ pub(in crate::s3) async fn get_hold(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     Ok(xml_response(xml))
 }
 
-pub(in crate::s3) async fn put_hold(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let name = cx.request.version()?;
-    let body: HoldBody = xml::read_document(&cx.read_xml(MAX_BODY, false).await?, "LegalHold")?;
+pub(in crate::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     check_bucket(&cx, &bucket).await?;
-    let (key, hold) = (cx.object_key()?, matches!(body.status, Hold::On));
-    let may_end = may_take_away(&cx, "s3:PutObjectLegalHold", key);
+    let (key, hold) = (cx.object_key()?, wanted(&cx).legal_hold == Some(true));
+    let may_end = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
     let change = |headers: &mut Headers| {
         let lock = Lock::of(headers);
         if lock.legal_hold == Some(true) && !hold && !may_end {
@@ -216,6 +146,6 @@ pub(in crate::s3) async fn put_hold(mut cx: Context, bucket: Arc<Bucket>) -> S3R
         Lock { legal_hold: Some(hold), ..lock }.set(headers);
         Ok(())
     };
-    cx.gateway.objects.change_headers(&bucket, key, name, change).await?;
+    cx.change_headers(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }

@@ -1,7 +1,7 @@
 //! Multipart uploads: create, put a part, list parts, complete, abort.
 
 use super::list::write_initiator;
-use super::put::{StillMay, with_body};
+use super::put::with_body;
 use super::{
     Context, acl, empty, lifecycle, lock, owner, set_checksum, set_etag, set_expiry, set_new_version, tags,
     write_checksum, xml_response,
@@ -69,9 +69,9 @@ pub(in crate::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     let (checks, trailer) = cx.request.checks()?;
     let target = target(&cx, bucket)?;
     let length = checks.length.unwrap_or(u64::MAX);
-    let (gateway, still) = (cx.gateway.clone(), StillMay::of(&cx));
-    let store = |body| gateway.objects.put_part(target, number, checks, still.watch(body, length));
-    let done = with_body(cx.request, length, trailer, store).await?;
+    let gateway = cx.gateway.clone();
+    let store = |body| gateway.objects.put_part(target, number, checks, body);
+    let done = with_body(cx, length, trailer, store).await?;
     let mut response = empty(StatusCode::OK);
     set_etag(response.headers_mut(), &done.etag);
     if let Some(sum) = &done.checksum {

@@ -91,14 +91,5 @@ pub(in crate::s3) fn delete_nothing() -> S3Response {
 }
 
 pub(super) fn refused(why: Refusal) -> S3Error {
-    let text = why.to_string();
-    match why {
-        Refusal::Tag(_) => S3Error::new(Code::InvalidTag, text),
-        Refusal::Malformed(_) => S3Error::malformed_xml(text),
-        Refusal::Period { .. } => S3Error::new(Code::InvalidRetentionPeriod, text),
-        Refusal::Lacking(what) => S3Error::not_implemented(what),
-        Refusal::Argument(_) => S3Error::new(Code::InvalidArgument, text),
-        Refusal::Policy(_) => S3Error::new(Code::MalformedPolicy, text),
-        Refusal::Request(_) | Refusal::TooLarge { .. } => S3Error::new(Code::InvalidRequest, text),
-    }
+    why.into()
 }

@@ -22,6 +22,8 @@ pub struct DeletedObject {
     pub version: Option<VersionName>,
     /// What must hold of it.
     pub holds: Option<Precondition>,
+    /// The `ETag` of the condition as it was sent, for policies.
+    pub etag: Option<String>,
 }
 
 /// One part of CompleteMultipartUpload.
@@ -80,7 +82,12 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
             text => Ok(text),
         };
         let condition = condition::of_entry(field("ETag")?, field("Size")?, field("LastModifiedTime")?)?;
-        objects.push(DeletedObject { key: key.to_owned(), version, holds: condition });
+        objects.push(DeletedObject {
+            key: key.to_owned(),
+            version,
+            holds: condition,
+            etag: field("ETag")?.map(str::to_owned),
+        });
     }
     if objects.is_empty() || objects.len() > MAX_LIST_PAGE {
         return Err(S3Error::malformed_xml("it must name 1 to 1000 objects"));
@@ -136,12 +143,16 @@ mod tests {
     #[test]
     fn deletes_are_read_with_keys_as_they_are() {
         let xml = b"<Delete xmlns=\"x\"><Object><Key> a\t</Key></Object><Object><Key>b</Key><VersionId>null</VersionId></Object><Object><ETag>&quot;e&quot;</ETag><Key>c</Key></Object><Object><Key>d</Key><ETag>*</ETag></Object><Quiet>true</Quiet></Delete>";
-        let object = |key: &str, version, holds| DeletedObject { key: key.into(), version, holds };
+        let object =
+            |key: &str, version, holds| DeletedObject { key: key.into(), version, holds, etag: None };
         let objects = vec![
             object(" a\t", None, None),
             object("b", Some(VersionName::Null), None),
-            object("c", None, Some(Precondition::Etag("e".into()))),
-            object("d", None, Some(Precondition::Present)),
+            DeletedObject {
+                etag: Some("\"e\"".into()),
+                ..object("c", None, Some(Precondition::Etag("e".into())))
+            },
+            DeletedObject { etag: Some("*".into()), ..object("d", None, Some(Precondition::Present)) },
         ];
         assert_eq!(parse_delete(xml).unwrap(), DeleteRequest { objects, quiet: true });
     }

@@ -1,0 +1,44 @@
+//! The step limit of policy evaluation.
+//!
+//! Callers choose both the patterns (session policies) and the text (headers, object keys), and wildcard matching is
+//! quadratic in the worst case. Every compared character and every fetched byte is therefore counted.
+
+use super::Facts;
+use super::fact::Fact;
+use std::cell::Cell;
+
+/// Steps that one authorization may take: a few milliseconds. A policy of the maximum size needs about half of
+/// them for an object key of the maximum length.
+pub const MAX_STEPS: usize = 1 << 20;
+
+/// The condition values of a request, with the steps that are left to evaluate policies against them.
+pub struct Evaluation<'a> {
+    facts: &'a dyn Facts,
+    /// `None` once the limit is exceeded.
+    steps_left: Cell<Option<usize>>,
+}
+
+impl<'a> Evaluation<'a> {
+    pub fn new(facts: &'a dyn Facts, max_steps: usize) -> Self {
+        Self { facts, steps_left: Cell::new(Some(max_steps)) }
+    }
+
+    /// Whether the limit was exceeded. Matches are unreliable from then on, so the request must be denied.
+    pub fn is_exhausted(&self) -> bool {
+        self.steps_left.get().is_none()
+    }
+
+    /// Counts steps. Returns `false` if the work must stop.
+    pub(super) fn spend(&self, steps: usize) -> bool {
+        self.steps_left.set(self.steps_left.get().and_then(|left| left.checked_sub(steps)));
+        !self.is_exhausted()
+    }
+
+    pub(super) fn values(&self, fact: &Fact) -> Vec<String> {
+        if self.is_exhausted() {
+            return Vec::new();
+        }
+        let values = self.facts.values(fact);
+        if self.spend(values.iter().map(|value| value.len() + 1).sum()) { values } else { Vec::new() }
+    }
+}

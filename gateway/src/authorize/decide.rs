@@ -1,0 +1,94 @@
+//! The decision itself, from the session policy and the bucket's rules. No I/O.
+
+use super::request::{AccessRequest, Action, Values};
+use crate::access::Answer;
+use crate::auth::session::Narrowed;
+use crate::domain::Standing;
+use hayloft_common::policy::{Evaluation, Fact, Verdict, Wish};
+
+/// Decides all actions of a request. The error is the first action that is denied.
+pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Answer, Action> {
+    let request = values.request;
+    let decide = |values: Values<'_>| {
+        let evaluation = Evaluation::new(&values, request.max_steps);
+        let mut combined = Answer::Yes;
+        for action in std::iter::once(&request.action).chain(&request.further_actions) {
+            match action_within(standing, request, *action, request.object.as_deref(), &evaluation) {
+                Answer::No => return Err(*action),
+                Answer::Yes => {}
+                answer => combined = answer,
+            }
+        }
+        Ok(combined)
+    };
+    let if_new = Values { assumed: Some((&Fact::Header("if-none-match"), "*")), ..values };
+    match decide(values) {
+        // A caller who may only create objects gets the condition added, so that any program works with such a key.
+        Err(_) if request.overwrites() => decide(if_new).map(|_| Answer::IfNew),
+        decided => decided,
+    }
+}
+
+/// Whether one more action would be allowed, on an object or on the bucket.
+pub(super) fn allows(standing: &Standing, values: Values<'_>, action: Action, object: Option<&str>) -> bool {
+    let evaluation = Evaluation::new(&values, values.request.max_steps);
+    action_within(standing, values.request, action, object, &evaluation) == Answer::Yes
+}
+
+/// Whether anything could allow the action, whatever the object and the condition values are.
+pub(super) fn could_allow(standing: &Standing, request: &AccessRequest, action: Action) -> bool {
+    let wish = Wish { key: request.requester.key_id(), action: action.name, object: None };
+    request.requester.is_operator()
+        || (session(request).is_none_or(|policy| policy.could_allow(&wish))
+            && (action.right.is_in(standing.given) || standing.rules.could_allow(&wish)))
+}
+
+pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
+    request.requester.caller.session.as_deref().and_then(Narrowed::policy)
+}
+
+fn action_within(
+    standing: &Standing,
+    request: &AccessRequest,
+    action: Action,
+    object: Option<&str>,
+    evaluation: &Evaluation<'_>,
+) -> Answer {
+    if request.requester.is_operator() {
+        return Answer::Yes;
+    }
+    let wish = Wish { key: request.requester.key_id(), action: action.name, object };
+    if let Some(policy) = session(request) {
+        let called = &standing.bucket.name;
+        // A denial holds under every name of the bucket; otherwise an alias would get around it.
+        let is_denied =
+            |name: &String| name != called && policy.evaluate(name, &wish, evaluation) == Verdict::Denied;
+        if policy.evaluate(called, &wish, evaluation) != Verdict::Allowed
+            || names(standing, request).any(is_denied)
+        {
+            return Answer::No;
+        }
+    }
+    let is_upload = request.action.name == "s3:PutObject";
+    // As in S3, whom the bucket's ACL lets write may also choose the ACL and the tags of the upload, but not lock it.
+    let is_part_of_write = is_upload
+        && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
+        && standing.rules.acl_allows_writes(wish.key);
+    let is_given = action.right.is_in(standing.given) || is_part_of_write;
+    match standing.rules.ask(&wish, standing.given, is_given, evaluation) {
+        // The ACL of the object that an upload replaces has no say about the new one.
+        Answer::AskObject if is_upload => Answer::No,
+        answer => answer,
+    }
+}
+
+/// The bucket's global aliases, and those that are local to the caller's key.
+pub(super) fn names<'a>(
+    standing: &'a Standing,
+    request: &'a AccessRequest,
+) -> impl Iterator<Item = &'a String> {
+    let row = &standing.bucket.row;
+    let global = row.aliases.iter().filter(|(_, in_use)| in_use.value).map(|(name, _)| name);
+    let local = request.requester.caller.key.iter().flat_map(|key| key.local_aliases.iter());
+    global.chain(local.filter(|(_, target)| target.value == Some(row.id)).map(|(name, _)| name))
+}
