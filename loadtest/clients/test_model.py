@@ -69,6 +69,7 @@ ACCEPTED = {
     "x-amz-mfa": "1 2",
     "x-amz-mp-object-size": "1",
     "x-amz-object-attributes": "ETag",
+    "x-amz-object-ownership": "ObjectWriter",
     "x-amz-part-number-marker": "1",
     "x-amz-request-payer": "requester",
     "x-amz-bucket-object-lock-enabled": "false",

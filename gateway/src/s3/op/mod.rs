@@ -29,7 +29,7 @@ pub use get::answer_read;
 use super::answer::{Running, S3Response};
 use super::conceal;
 use super::config::S3Config;
-use super::error::S3Result;
+use super::error::{Code, S3Result};
 use super::headers::AES256;
 use super::patience::{self, Where};
 use super::request::S3Request;
@@ -59,9 +59,13 @@ pub(super) async fn run(
         id: request.id.clone(),
         region: config.auth.region.clone(),
     });
-    let cx = Context::authorize(gateway, config, request).await?;
-    strict::check(operation, &cx.request.headers, cx.config.disks_are_encrypted)?;
-    cx.config.unknown.check(operation, &cx.request.headers, &cx.request.query)?;
+    let supported = strict::check(operation, &request.headers, config.disks_are_encrypted)
+        .and_then(|()| config.unknown.check(operation, &request.headers, &request.query));
+    let cx = match Context::authorize(gateway, config, request).await {
+        // As in S3, a denial comes before any complaint about the request.
+        Err(error) if error.code == Code::AccessDenied => return Err(error),
+        authorized => supported.and(authorized)?,
+    };
     let permit = cx.permit().ok().cloned();
     let mut running = match (function, cx.standing.as_ref().map(|standing| standing.bucket.clone())) {
         (Function::Alone(function), _) => function(cx),
