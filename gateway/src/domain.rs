@@ -24,7 +24,7 @@ pub use crate::items::types::*;
 pub use crate::objects::Objects;
 pub(crate) use crate::objects::complete::UPLOAD;
 pub use crate::objects::get::OpenObject;
-pub use crate::objects::origin::{Arrival, Earlier, Origin, Origins};
+pub use crate::objects::origin::{Arrival, Departure, Earlier, Fetched, Origin, Origins, VersionMarker};
 pub use crate::objects::parts::USUAL_CHECKSUM;
 pub use crate::objects::purge::PurgedVersion;
 pub use crate::objects::types::*;

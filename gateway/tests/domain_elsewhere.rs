@@ -6,14 +6,13 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use crate::waiting::until;
 use async_trait::async_trait;
-use bytes::Bytes;
-use futures::stream::BoxStream;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::ObjectVersion;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning};
 use hayloft_gateway::domain::NewBucket;
 use hayloft_gateway::domain::{
-    Arrival, Bucket, DomainError, Earlier, Gateway, Listed, ObjectEntry, ObjectHead, Origin, Origins,
+    Arrival, Bucket, Departure, DomainError, Earlier, Gateway, ListStart, Listed, Listing, ObjectEntry,
+    ObjectHead, Origin, Origins, VersionMarker,
 };
 use hayloft_gateway::origin::fill;
 use parking_lot::Mutex;
@@ -38,7 +37,7 @@ impl Origins for Emptied {
     }
 }
 
-/// A store without objects. It may list some, as if they had just been deleted.
+/// A store without objects. It may list some until they are requested, as if they had just been deleted.
 #[derive(Clone, Default)]
 struct Hollow {
     listed: Vec<String>,
@@ -76,8 +75,12 @@ impl Origin for Hollow {
         Ok(false)
     }
 
-    async fn versions(&self, _: Option<(&str, &str)>, _: usize) -> Result<(Vec<Earlier>, bool), DomainError> {
-        Ok((Vec::new(), false))
+    async fn versions(
+        &self,
+        _: Option<&VersionMarker>,
+        _: usize,
+    ) -> Result<(Vec<Earlier>, Option<VersionMarker>), DomainError> {
+        Ok((Vec::new(), None))
     }
 
     async fn open_version(&self, _: &str, _: &str) -> Result<Option<Arrival>, DomainError> {
@@ -91,6 +94,10 @@ impl Origin for Hollow {
         _: &str,
         _: usize,
     ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
+        Ok((Vec::new(), false))
+    }
+
+    async fn page(&self, _: &str, _: &ListStart, _: usize) -> Result<Listing<ObjectEntry>, DomainError> {
         if self.hangs {
             std::future::pending::<()>().await;
         }
@@ -103,16 +110,19 @@ impl Origin for Hollow {
             detail: None,
         };
         let entry = |key: &String| Listed::Entry(ObjectEntry { key: key.clone(), version: version.clone() });
-        Ok((self.listed.iter().map(entry).collect(), false))
+        let asked = self.asked.lock();
+        Ok(Listing {
+            entries: self.listed.iter().filter(|key| !asked.contains(*key)).map(entry).collect(),
+            next: None,
+        })
     }
 
-    async fn put(
-        &self,
-        _: &str,
-        _: &ObjectHead,
-        _: BoxStream<'static, Result<Bytes, DomainError>>,
-    ) -> Result<(), DomainError> {
+    async fn put(&self, _: &str, _: Departure<'_>) -> Result<(), DomainError> {
         Ok(())
+    }
+
+    async fn is_copy_of(&self, _: &str, _: &str) -> Result<bool, DomainError> {
+        Ok(false)
     }
 
     async fn delete(&self, _: &str) -> Result<(), DomainError> {

@@ -12,6 +12,7 @@ use hayloft_proto::admin::{
     SetBucketOrigin, VerifyBucketOrigin,
 };
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -98,7 +99,7 @@ pub struct ExportOptions {
     bucket: String,
     #[command(flatten)]
     store: Store,
-    /// Also delete there what is not here
+    /// Also delete there what is not here; while the bucket has an origin, only what was deleted here
     #[arg(long)]
     delete: bool,
     /// Go on with what changes, until this command is ended
@@ -159,10 +160,17 @@ fn show(origin: &BucketOrigin) -> String {
     text
 }
 
+/// Passes on the cursor of the next page, unless it was seen before.
+fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
+    let is_new = next.as_ref().is_none_or(|next| seen.insert(next.clone()));
+    anyhow::ensure!(is_new, "the other store's listing repeats a continuation token and would never end");
+    Ok(next)
+}
+
 async fn verify(client: &Client, bucket: &str) -> anyhow::Result<Report> {
     let (_, info) = find_bucket(client, bucket).await?;
     let mut request = VerifyBucketOrigin { bucket_id: info.id, after: None };
-    let mut all = Comparison::default();
+    let (mut all, mut cursors) = (Comparison::default(), BTreeSet::new());
     loop {
         let json = client.post(Endpoint::VerifyBucketOrigin, &[], &request).await?;
         let page: Comparison = read(Endpoint::VerifyBucketOrigin, &json)?;
@@ -171,7 +179,7 @@ async fn verify(client: &Client, bucket: &str) -> anyhow::Result<Report> {
         all.only_here += page.only_here;
         all.missing.extend(page.missing);
         all.different.extend(page.different);
-        request.after = page.next;
+        request.after = advance(&mut cursors, page.next)?;
         if request.after.is_none() {
             break;
         }
@@ -207,7 +215,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             dry_run: !options.yes,
             after: None,
         };
-        let mut round = ExportedObjects::default();
+        let (mut round, mut cursors) = (ExportedObjects::default(), BTreeSet::new());
         loop {
             let json = client.post(Endpoint::ExportObjects, &[], &request).await?;
             let page: ExportedObjects = read(Endpoint::ExportObjects, &json)?;
@@ -215,7 +223,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             round.bytes += page.bytes;
             round.deleted += page.deleted;
             round.same += page.same;
-            request.after = page.next;
+            request.after = advance(&mut cursors, page.next)?;
             if request.after.is_none() {
                 break;
             }

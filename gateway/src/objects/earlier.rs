@@ -4,7 +4,7 @@ use super::Objects;
 use super::delete::delete_marker;
 use super::displace::kept_row;
 use super::elsewhere::body_of;
-use super::origin::{Arrival, Earlier, Origin};
+use super::origin::{Arrival, Earlier, Fetched, Origin};
 use super::row::{check_key, owner};
 use crate::blocks::body::BodyChecks;
 use crate::blocks::read::data_of;
@@ -19,40 +19,41 @@ use std::sync::Arc;
 
 impl Objects {
     /// Fetches an earlier version, or a delete marker, of a key whose object is here or was deleted. `born`: when it was written, in
-    /// microseconds; of two versions the later one has more. Its bytes. 2 R behind the last of them.
+    /// microseconds; of two versions the later one has more. 2 R behind the last of them.
     pub async fn fetch_earlier(
         &self,
         bucket: &Arc<Bucket>,
         earlier: &Earlier,
         born: u64,
         origin: &dyn Origin,
-    ) -> Result<u64, DomainError> {
-        let Earlier { key, name, version: theirs } = earlier;
+    ) -> Result<Fetched, DomainError> {
+        let Earlier { key, name, version: theirs, .. } = earlier;
         check_key(key)?;
         if theirs.is_marker() {
             let marker = delete_marker(self.earlier_id(born), theirs.modified_ms);
-            return self.write_earlier(bucket, key, marker, None).await;
+            return self.write_earlier(bucket, key, marker, None).await.map(Fetched::Stored);
         }
-        let Some(arrival) = origin.open_version(key, name).await? else { return Ok(0) };
-        let headers = self.headers_of((key, Some(name)), origin, &arrival.head, arrival.has_tags).await?;
+        let Some(arrival) = origin.open_version(key, name).await? else { return Ok(Fetched::NotFound) };
+        let headers =
+            self.headers_of(bucket, (key, Some(name)), origin, &arrival.head, arrival.has_tags).await?;
         let version = ObjectVersion { id: self.earlier_id(born), ..theirs.clone() };
-        self.keep_earlier(bucket, key, version, headers, arrival).await
+        self.keep_earlier(bucket, key, version, headers, arrival).await.map(Fetched::Stored)
     }
 
     /// Fetches, as an earlier version, an object of an origin without versions that was overwritten or deleted here before it arrived.
-    /// `born` is as for [`Objects::fetch_earlier`]. Returns its size, or `None` if the origin no longer has it.
+    /// `born` is as for [`Objects::fetch_earlier`].
     pub async fn fetch_superseded(
         &self,
         bucket: &Arc<Bucket>,
         key: &str,
         born: u64,
         origin: &dyn Origin,
-    ) -> Result<Option<u64>, DomainError> {
+    ) -> Result<Fetched, DomainError> {
         check_key(key)?;
-        let Some(arrival) = origin.open(key, None).await? else { return Ok(None) };
-        let headers = self.headers_of((key, None), origin, &arrival.head, arrival.has_tags).await?;
+        let Some(arrival) = origin.open(key, None).await? else { return Ok(Fetched::NotFound) };
+        let headers = self.headers_of(bucket, (key, None), origin, &arrival.head, arrival.has_tags).await?;
         let version = ObjectVersion { id: self.earlier_id(born), ..arrival.head.version.clone() };
-        self.keep_earlier(bucket, key, version, headers, arrival).await.map(Some)
+        self.keep_earlier(bucket, key, version, headers, arrival).await.map(Fetched::Stored)
     }
 
     fn earlier_id(&self, born: u64) -> VersionId {

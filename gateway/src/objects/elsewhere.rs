@@ -7,7 +7,8 @@
 use super::Objects;
 use super::commit::Arrived;
 use super::get::{OpenObject, head_of};
-use super::origin::{Arrival, Origin, Origins};
+use super::in_flight::FetchClaim;
+use super::origin::{Arrival, Fetched, Origin, Origins};
 use super::types::{CompleteUpload, CreateUpload, NamedPart, ObjectHead, PutObject, TAGS, UploadRef};
 use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault};
 use crate::control::types::Bucket;
@@ -18,7 +19,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use hayloft_common::limits::MAX_PUT_SIZE;
-use hayloft_common::schema::{Headers, ObjectVersion, setting};
+use hayloft_common::schema::{Headers, Lock, ObjectVersion, setting};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -35,40 +36,51 @@ pub(super) struct Elsewhere {
     key: String,
     origin: Arc<dyn Origin>,
     arrival: Arrival,
+    claim: Option<FetchClaim>,
 }
 
 impl Elsewhere {
     /// Its bytes. If these are all, they are kept on the way; else the object is fetched beside.
     pub(super) fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> {
-        let Self { objects, bucket, key, origin, arrival } = self;
+        let Self { objects, bucket, key, origin, arrival, claim } = self;
         let size = arrival.head.version.size;
         let env = objects.rows.env.clone();
-        if range == (0..size) && arrival.bytes == range && size <= MAX_PUT_SIZE {
-            let (to_client, mut pieces) = mpsc::channel(WAITING);
-            env.spawn("kept on the way", async move {
-                let kept = objects.keep(bucket, &key, &*origin, arrival, Some(to_client)).await;
-                if let Err(error) = kept {
-                    tracing::debug!(key, %error, "an object was passed on, but not kept");
-                }
-            });
-            return stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed();
-        }
-        let wanted = key.clone();
-        let from = origin.clone();
-        if objects.fetching.clone().try_acquire_owned().is_ok() {
-            env.spawn("fetched beside", async move {
-                if let Err(error) = objects.have(&bucket, &key).await {
-                    tracing::debug!(key, %error, "an object of which a part was read could not be fetched");
-                }
-            });
+        let (wanted, from) = (key.clone(), origin.clone());
+        if let Some(claim) = claim.or_else(|| objects.in_flight.try_claim(bucket.id(), &key)) {
+            if range == (0..size) && arrival.bytes == range && size <= MAX_PUT_SIZE {
+                let (to_client, mut pieces) = mpsc::channel(WAITING);
+                claim.pace_by_client();
+                env.spawn("kept on the way", async move {
+                    let kept = objects.keep(bucket, &key, &*origin, arrival, Some(to_client)).await;
+                    drop(claim);
+                    if let Err(error) = kept {
+                        tracing::debug!(key, %error, "an object was passed on, but not kept");
+                    }
+                });
+                return stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed();
+            }
+            if let Ok(permit) = objects.fetching.clone().try_acquire_owned() {
+                env.spawn("fetched beside", async move {
+                    let fetched = objects.fetch_unless_known(&bucket, &key, &*origin).await;
+                    drop((claim, permit));
+                    if let Err(error) = fetched {
+                        tracing::debug!(key, %error, "an object of which a part was read could not be fetched");
+                    }
+                });
+            }
         }
         if arrival.bytes == range {
             return arrival.body;
         }
+        let etag = arrival.head.version.etag;
         let again = async move {
             let gone = || DomainError::NoSuchKey { key: wanted.clone() };
-            let arrival = from.open(&wanted, Some(range)).await?.ok_or_else(gone)?;
-            Ok::<_, DomainError>(arrival.body)
+            let arrival = from.open(&wanted, Some(range.clone())).await?.ok_or_else(gone)?;
+            if arrival.bytes != range || arrival.head.version.etag != etag {
+                let reason = format!("it sent another range or version of {wanted} than was requested");
+                return Err(DomainError::Origin { reason });
+            }
+            Ok(arrival.body)
         };
         stream::once(again)
             .flat_map(|body| match body {
@@ -118,6 +130,18 @@ impl Objects {
         Ok(self.origin(bucket).await?.is_some() && !self.is_known(bucket, key).await?)
     }
 
+    /// Whether an export may delete a key from another store: no object is stored here under it. While the bucket has an origin, the
+    /// object may just not have arrived, so a delete marker is required too. Nothing is taken from a cache.
+    pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        let origin = self.control.read_settings(bucket.id()).await?.get::<setting::Origin>()?;
+        if origin.is_some_and(|origin| !origin.is_left) && self.latest_marker(bucket, key).await?.is_none() {
+            return Ok(false);
+        }
+        // Read last, because a new object hides any marker.
+        let row = self.row(Reading::of(&bucket.row), bucket, key).await?;
+        Ok(row.is_none_or(|row| row.live().is_none()))
+    }
+
     /// An object that is not here, for GET.
     pub(super) async fn open_elsewhere(
         &self,
@@ -131,13 +155,19 @@ impl Objects {
             // Only here is it known what its parts are.
             self.have(bucket, key).await?;
         }
+        let claim = if part.is_none() && wanted == Some(0..u64::MAX) {
+            self.in_flight.claim_or_wait(bucket.id(), key).await
+        } else {
+            None
+        };
         if part.is_some() || self.is_known(bucket, key).await? {
             return Ok(Some(OpenObject::of(self.arrived(bucket, key, part).await?, self.blocks.clone())));
         }
         let wanted = wanted.filter(|range| *range != (0..u64::MAX));
         let Some(arrival) = origin.open(key, wanted).await? else { return Ok(None) };
         let (head, bucket) = (arrival.head.clone(), Arc::new(bucket.clone()));
-        let elsewhere = Elsewhere { objects: self.clone(), bucket, key: key.to_owned(), origin, arrival };
+        let elsewhere =
+            Elsewhere { objects: self.clone(), bucket, key: key.to_owned(), origin, arrival, claim };
         Ok(Some(OpenObject::elsewhere(head, self.blocks.clone(), Box::new(|range| elsewhere.read(range)))))
     }
 
@@ -174,14 +204,27 @@ impl Objects {
         Box::pin(self.fetch(&Arc::new(bucket.clone()), key, &*origin)).await.map(drop)
     }
 
-    /// Fetches an object that was not here. Its bytes; `None`: it is gone there, or what is here is newer.
+    /// Fetches an object unless its key is known here, after any fetch of it that is under way.
     pub async fn fetch(
         &self,
         bucket: &Arc<Bucket>,
         key: &str,
         origin: &dyn Origin,
-    ) -> Result<Option<u64>, DomainError> {
-        let Some(arrival) = origin.open(key, None).await? else { return Ok(None) };
+    ) -> Result<Fetched, DomainError> {
+        let _claim = self.in_flight.claim(bucket.id(), key).await;
+        self.fetch_unless_known(bucket, key, origin).await
+    }
+
+    async fn fetch_unless_known(
+        &self,
+        bucket: &Arc<Bucket>,
+        key: &str,
+        origin: &dyn Origin,
+    ) -> Result<Fetched, DomainError> {
+        if self.is_known(bucket, key).await? {
+            return Ok(Fetched::AlreadyKnown);
+        }
+        let Some(arrival) = origin.open(key, None).await? else { return Ok(Fetched::NotFound) };
         let size = arrival.head.version.size;
         let kept = if size > MAX_PUT_SIZE {
             let Arrival { head, has_tags, .. } = arrival;
@@ -190,21 +233,35 @@ impl Objects {
             self.keep(bucket.clone(), key, origin, arrival, None).await
         };
         match kept {
-            Ok(()) => Ok(Some(size)),
-            Err(DomainError::PreconditionFailed { .. } | DomainError::Conflict) => Ok(None),
+            Ok(()) => Ok(Fetched::Stored(size)),
+            Err(DomainError::PreconditionFailed { .. }) => Ok(Fetched::AlreadyKnown),
+            Err(DomainError::Conflict) => Ok(Fetched::Conflict),
             Err(error) => Err(error),
         }
     }
 
-    /// The headers of an object, or of one of its versions, with its tags.
+    /// The headers of an object, or of one of its versions, with its tags. Fails if the bucket could not enforce its lock.
     pub(super) async fn headers_of(
         &self,
+        bucket: &Bucket,
         (key, version): (&str, Option<&str>),
         origin: &dyn Origin,
         head: &ObjectHead,
         has_tags: bool,
     ) -> Result<Headers, DomainError> {
         let mut headers = head.headers().to_vec();
+        let lock = Lock::of(&headers);
+        if lock != Lock::default()
+            && self.control.settings(bucket.id()).await?.get::<setting::ObjectLock>()?.is_none()
+        {
+            if let Some(why) = lock.keeps(self.rows.env.wall_millis(), false) {
+                let reason = format!(
+                    "{key} is locked there ({why}), but this bucket has no Object Lock. Enable Object Lock on it"
+                );
+                return Err(DomainError::Origin { reason });
+            }
+            Lock::default().set(&mut headers);
+        }
         if has_tags {
             headers.extend(origin.tags(key, version).await?.map(|tags| (TAGS.to_owned(), tags)));
         }
@@ -220,7 +277,7 @@ impl Objects {
         head: &ObjectHead,
         has_tags: bool,
     ) -> Result<(), DomainError> {
-        let headers = self.headers_of((key, None), origin, head, has_tags).await?;
+        let headers = self.headers_of(bucket, (key, None), origin, head, has_tags).await?;
         let create = CreateUpload { bucket: bucket.clone(), key: key.to_owned(), headers, checksum: None };
         let target = UploadRef {
             bucket: bucket.clone(),
@@ -264,7 +321,6 @@ impl Objects {
         mut client: Option<mpsc::Sender<Result<Bytes, DomainError>>>,
     ) -> Result<(), DomainError> {
         let Arrival { head, has_tags, md5, mut body, .. } = arrival;
-        let headers = self.headers_of((key, None), origin, &head, has_tags).await?;
         let (to_store, mut pieces) = mpsc::channel::<Result<Bytes, BodyError>>(WAITING);
         let pump = async {
             let mut to_store = Some(to_store);
@@ -288,11 +344,14 @@ impl Objects {
             drop((client, to_store));
         };
         let put = async {
+            // Dropped on failure, so that the client still gets an object that cannot be stored.
+            let body = stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed();
+            let headers = self.headers_of(&bucket, (key, None), origin, &head, has_tags).await?;
             let version = &head.version;
             let checks = BodyChecks { length: Some(version.size), md5, checksum: None };
             let put = PutObject { bucket, key: key.to_owned(), headers, checks };
             let arrived = Arrived { etag: version.etag.clone(), modified_ms: version.modified_ms };
-            self.put_arrived(put, arrived, stream::poll_fn(move |cx| pieces.poll_recv(cx)).boxed()).await
+            self.put_arrived(put, arrived, body).await
         };
         let (done, ()) = tokio::join!(put, pump);
         done.map(drop)

@@ -57,6 +57,21 @@ fn merge(
 }
 
 impl Objects {
+    /// As [`Objects::list_stored`], but skips the empty pages that a run of tombstones causes, so the last name can serve as a cursor.
+    pub async fn list_stored_nonempty(
+        &self,
+        bucket: &Bucket,
+        mut list: ListRequest,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        loop {
+            let page = self.list_stored(bucket, list.clone()).await?;
+            match page.next {
+                Some(token) if page.entries.is_empty() => list.start = ListStart::Token(token),
+                _ => return Ok(page),
+            }
+        }
+    }
+
     pub(super) async fn list_both(
         &self,
         bucket: &Bucket,
@@ -78,7 +93,7 @@ impl Objects {
                 ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
             let behind = behind(&after, &list.prefix, list.delimiter.as_deref());
             let (here, (there, more_there)) = tokio::try_join!(
-                self.list_stored(bucket, ours),
+                self.list_stored_nonempty(bucket, ours),
                 origin.list(&list.prefix, list.delimiter.as_deref(), &behind, max)
             )?;
             let more_here = here.next.is_some();

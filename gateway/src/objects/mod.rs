@@ -14,6 +14,7 @@ mod elsewhere;
 mod expire;
 pub(crate) mod get;
 mod growth;
+mod in_flight;
 mod known_parts;
 mod list;
 mod list_both;
@@ -43,6 +44,7 @@ use crate::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{ChecksumKind, ObjectRow};
 use hayloft_proto::message::table::ReadRow;
+use in_flight::InFlight;
 use known_parts::KnownParts;
 use origin::Origins;
 use std::sync::{Arc, OnceLock};
@@ -61,6 +63,7 @@ pub struct Objects {
     origins: Arc<OnceLock<Arc<dyn Origins>>>,
     /// Objects that are fetched from there because a part of them was read.
     fetching: Arc<Semaphore>,
+    in_flight: Arc<InFlight>,
 }
 
 impl Objects {
@@ -68,7 +71,16 @@ impl Objects {
         let upload_sums = Arc::new(Aged::new((blocks.config.control_entries, UPLOAD_SUMS_AGE)));
         let parts = Arc::new(KnownParts::new(PART_MEMORY_BLOCKS));
         let fetching = Arc::new(Semaphore::new(FETCHED_BESIDE));
-        Self { rows, blocks, control, upload_sums, parts, origins: Arc::default(), fetching }
+        Self {
+            rows,
+            blocks,
+            control,
+            upload_sums,
+            parts,
+            origins: Arc::default(),
+            fetching,
+            in_flight: Arc::default(),
+        }
     }
 
     pub(crate) fn new_version(&self) -> VersionId {

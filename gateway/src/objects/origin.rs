@@ -1,11 +1,12 @@
 //! Other stores, as far as objects have to do with them: a seam, behind which is [`crate::origin`].
 
-use super::types::{Listed, ObjectEntry, ObjectHead};
+use super::types::{ListStart, Listed, Listing, ObjectEntry, ObjectHead};
 use crate::error::DomainError;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hayloft_common::schema::{ObjectVersion, setting};
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,11 +28,40 @@ pub struct Earlier {
     pub key: String,
     /// What it is called there.
     pub name: String,
+    pub is_latest: bool,
     /// Without its detail.
     pub version: ObjectVersion,
 }
 
-/// Another store's bucket.
+/// Where another store's listing of versions continues, as that store gave it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct VersionMarker {
+    pub key: String,
+    pub version: Option<String>,
+}
+
+/// An object to upload to another store.
+pub struct Departure<'a> {
+    pub head: &'a ObjectHead,
+    pub md5: [u8; 16],
+    /// Opens the content. It is called again for each attempt.
+    pub body: &'a (dyn Fn() -> BoxStream<'static, Result<Bytes, DomainError>> + Sync),
+}
+
+/// The outcome of fetching an object from the origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fetched {
+    /// It was stored, with this many bytes.
+    Stored(u64),
+    /// The key was already written or deleted here.
+    AlreadyKnown,
+    /// A concurrent write interfered, and may itself have failed.
+    Conflict,
+    /// The origin answered `NoSuchKey`.
+    NotFound,
+}
+
+/// Another store's bucket. "Not there" and "empty" are returned only if the store says so: any unexpected response is an error.
 #[async_trait]
 pub trait Origin: Send + Sync {
     /// An object with the bytes of a range, or with all; `None`: it is not there.
@@ -40,15 +70,23 @@ pub trait Origin: Send + Sync {
     /// The tags of an object, or of one of its versions, as they stand in a header.
     async fn tags(&self, key: &str, version: Option<&str>) -> Result<Option<String>, DomainError>;
     async fn keeps_versions(&self) -> Result<bool, DomainError>;
-    /// All versions behind that of a key, in order of keys, the latest first, and whether there are more.
+    /// A page of versions, the latest of each key first, and where the listing continues. The page may be empty.
     async fn versions(
         &self,
-        after: Option<(&str, &str)>,
+        start: Option<&VersionMarker>,
         max: usize,
-    ) -> Result<(Vec<Earlier>, bool), DomainError>;
+    ) -> Result<(Vec<Earlier>, Option<VersionMarker>), DomainError>;
     /// A version with all its bytes; `None`: it is not there.
     async fn open_version(&self, key: &str, name: &str) -> Result<Option<Arrival>, DomainError>;
-    /// What lies behind `after`, in order, and whether there is more.
+    /// A page of objects in the store's own order. It may be empty: only a missing `next` ends the listing.
+    async fn page(
+        &self,
+        prefix: &str,
+        start: &ListStart,
+        max: usize,
+    ) -> Result<Listing<ObjectEntry>, DomainError>;
+    /// The entries after `after` in byte order, and whether there are more, for client listings. Completeness depends on noticing
+    /// that a store uses another order, so anything that copies, verifies or deletes uses [`Origin::page`].
     async fn list(
         &self,
         prefix: &str,
@@ -56,13 +94,10 @@ pub trait Origin: Send + Sync {
         after: &str,
         max: usize,
     ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError>;
-    /// Stores an object as it is.
-    async fn put(
-        &self,
-        key: &str,
-        head: &ObjectHead,
-        body: BoxStream<'static, Result<Bytes, DomainError>>,
-    ) -> Result<(), DomainError>;
+    /// Uploads an object with its metadata and checksum.
+    async fn put(&self, key: &str, object: Departure<'_>) -> Result<(), DomainError>;
+    /// Whether the object there was uploaded by [`Origin::put`] from a version with this ETag, although its own ETag differs.
+    async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError>;
     async fn delete(&self, key: &str) -> Result<(), DomainError>;
 }
 

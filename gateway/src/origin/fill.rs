@@ -4,8 +4,11 @@
 //! it. None remembers how far it came: whoever goes through the list again sees what is missing. A bucket is filled when all who were at it
 //! have gone through it without finding anything.
 
+use super::listing::{Tokens, local_versions, objects};
+use super::reply::failed;
 use crate::domain::{
-    Bucket, DomainError, Earlier, Gateway, Keeps, ListVersions, Listed, ObjectEntry, Origin, VersionStart,
+    Bucket, DomainError, Earlier, Fetched, Gateway, Keeps, ListStart, ListVersions, Listed, ObjectEntry,
+    Origin, VersionStart,
 };
 use crate::limits::CONTROL_REFRESH;
 use futures::stream;
@@ -16,7 +19,7 @@ use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PUT_SIZE};
 use hayloft_common::schema::setting::{self, Setting as _, encode};
 use hayloft_common::schema::{ObjectVersion, SettingsRow};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -90,7 +93,7 @@ async fn work(gateway: &Arc<Gateway>, env: &Env, me: u16) -> Result<bool, Domain
             let Some(from) = gateway.objects.origin(&bucket).await? else { continue };
             let mine = notes(&settings).remove(&me).unwrap_or_default();
             let mut round = Round { gateway, env, bucket, from, me, note: mine, told: Duration::ZERO };
-            if round.run().await? {
+            if round.run_and_report().await? {
                 let filled = setting::Origin { is_filled: true, ..origin };
                 let json = encode(&filled).map_err(|e| DomainError::Internal(e.to_string()))?;
                 gateway.control.set_setting(round.bucket.id(), setting::Origin::NUMBER, Some(json)).await?;
@@ -131,41 +134,47 @@ impl Round<'_> {
         Ok(notes)
     }
 
+    /// As [`Round::run`], but a failure of the origin appears in the bucket's status and does not hold up other buckets.
+    async fn run_and_report(&mut self) -> Result<bool, DomainError> {
+        match self.run().await {
+            Err(error @ DomainError::Origin { .. }) => {
+                tracing::warn!(bucket = %self.bucket.id(), %error, "the origin cannot be listed; the fill will retry");
+                self.note.idle_with = None;
+                self.note.failures.push(format!("listing: {error}"));
+                self.tell().await.map(|_| false)
+            }
+            done => done,
+        }
+    }
+
     /// Goes through the whole list. True: the bucket is filled.
     async fn run(&mut self) -> Result<bool, DomainError> {
         let mut all = self.tell().await?;
-        let (mut after, mut found, mut same) = (String::new(), 0_u64, true);
+        let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());
+        let (mut found, mut same) = (0_u64, true);
         self.note.failures.clear();
         loop {
-            let (there, more) = self.from.list("", None, &after, MAX_LIST_PAGE).await?;
-            let entries = there.into_iter().filter_map(|listed| match listed {
-                Listed::Entry(entry) => Some(entry),
-                Listed::Prefix(_) => None,
-            });
-            let entries: Vec<ObjectEntry> = entries.collect();
-            let Some(last) = entries.last().map(|entry| entry.key.clone()) else { break };
-            let here = known(self.gateway, &self.bucket, &after, &last).await?;
-            let mine: Vec<ObjectEntry> =
-                entries.into_iter().filter(|entry| self.is_mine(&all, &entry.key)).collect();
+            let page = self.from.page("", &start, MAX_LIST_PAGE).await?;
+            let mut mine = objects(page.entries);
+            mine.retain(|entry| self.is_mine(&all, &entry.key));
+            let keys: BTreeSet<String> = mine.iter().map(|entry| entry.key.clone()).collect();
+            let here = known(self.gateway, &self.bucket, keys.clone()).await?;
             let missing = mine.iter().filter(|entry| !here.contains_key(&entry.key));
             let missing: Vec<String> = missing.map(|entry| entry.key.clone()).collect();
             let is_stale = !missing.is_empty();
             found += self.fetch(missing).await;
             if self.gateway.control.keeps(self.bucket.id()).await? == Keeps::Versions {
                 // A client's write may have won against one of those fetches.
-                let here =
-                    if is_stale { known(self.gateway, &self.bucket, &after, &last).await? } else { here };
+                let here = if is_stale { known(self.gateway, &self.bucket, keys).await? } else { here };
                 found += self.fetch_superseded(mine, &here).await?;
             }
-            after = last;
             if self.env.now().saturating_sub(self.told) >= SIGN_OF_LIFE {
                 let now = self.tell().await?;
                 same &= now == all;
                 all = now;
             }
-            if !more {
-                break;
-            }
+            let Some(token) = page.next else { break };
+            start = ListStart::Token(tokens.follow(token)?);
         }
         if found == 0 {
             found = self.fetch_earlier(&all).await?;
@@ -212,8 +221,10 @@ impl Round<'_> {
             fetches.push(async move {
                 let fetch = async {
                     // Some stores list another date or ETag than they send with the object, and it is stored with the latter.
-                    let head = from.head(&key).await?.filter(|head| !is_among(versions, &head.version));
-                    let Some(head) = head else { return Ok(None) };
+                    let head = from.head(&key).await?.ok_or_else(listed_but_missing)?;
+                    if is_among(versions, &head.version) {
+                        return Ok(Fetched::AlreadyKnown);
+                    }
                     // Behind all versions here, even if the origin's clock is ahead.
                     let before = versions.iter().map(|seen| seen.born.saturating_sub(1));
                     let born = before.fold(head.version.modified_ms.saturating_mul(1000), u64::min);
@@ -232,16 +243,16 @@ impl Round<'_> {
         if keeps != Keeps::Versions || !self.from.keeps_versions().await? {
             return Ok(0);
         }
-        let (mut found, mut end): (u64, Option<(String, String)>) = (0, None);
+        let (mut found, mut start, mut markers) = (0, None, Tokens::new());
         let (mut here, mut order) = (BTreeMap::new(), Order::default());
         loop {
-            let after = end.as_ref().map(|(key, name)| (key.as_str(), name.as_str()));
-            let (page, more) = self.from.versions(after, MAX_LIST_PAGE).await?;
-            let Some(last) = page.last().map(|last| (last.key.clone(), last.name.clone())) else { break };
-            let before = end.take().map(|(key, _)| key).unwrap_or_default();
-            // The key at which the page before ended may go on.
-            here.retain(|key, _| *key == before);
-            here.extend(known(self.gateway, &self.bucket, &before, &last.0).await?);
+            let (mut page, next) = self.from.versions(start.as_ref(), MAX_LIST_PAGE).await?;
+            page.retain(|earlier| self.is_mine(all, &earlier.key));
+            // The versions of the previous page's last key may continue, and those already matched must not match again.
+            here.retain(|key, _| *key == order.key);
+            let keys =
+                page.iter().map(|earlier| earlier.key.clone()).filter(|key| *key != order.key).collect();
+            here.extend(known(self.gateway, &self.bucket, keys).await?);
             let now = self.env.wall_millis() * 1000;
             let missing: Vec<(Earlier, u64)> = page
                 .into_iter()
@@ -254,21 +265,18 @@ impl Round<'_> {
                     let place = versions.iter().position(|seen| seen.is(&Seen::of(&earlier.version)));
                     place.map(|place| versions.swap_remove(place)).is_none()
                         && earlier.version.size <= MAX_PUT_SIZE
-                        && self.is_mine(all, &earlier.key)
                 })
                 .collect();
             let (gateway, bucket, from) = (self.gateway, &self.bucket, &*self.from);
             let fetched = missing.into_iter().map(|(earlier, born)| async move {
                 let done = gateway.objects.fetch_earlier(bucket, &earlier, born, from).await;
-                (earlier.key, done.map(Some))
+                (earlier.key, done)
             });
             let done = stream::iter(fetched).buffer_unordered(AT_ONCE).collect::<Vec<_>>().await;
             found += self.count(stream::iter(done)).await;
             self.tell().await?;
-            end = Some(last);
-            if !more {
-                break;
-            }
+            let Some(marker) = next else { break };
+            start = Some(markers.follow(marker)?);
         }
         Ok(found)
     }
@@ -289,32 +297,42 @@ impl Round<'_> {
     /// Notes what became of keys. Of how many there was something to do.
     async fn count(
         &mut self,
-        mut fetched: impl Stream<Item = (String, Result<Option<u64>, DomainError>)> + Unpin,
+        mut fetched: impl Stream<Item = (String, Result<Fetched, DomainError>)> + Unpin,
     ) -> u64 {
         let mut found = 0;
         while let Some((key, done)) = fetched.next().await {
             match done {
-                Ok(Some(bytes)) => {
+                Ok(Fetched::Stored(bytes)) => {
                     found += 1;
                     self.note.objects += 1;
                     self.note.bytes += bytes;
                 }
-                Ok(None) => {}
-                Err(error) => {
-                    found += 1;
-                    if self.note.failures.len() < NAMED {
-                        self.note.failures.push(format!("{key}: {error}"));
-                    }
-                }
+                Ok(Fetched::AlreadyKnown) => {}
+                Ok(Fetched::Conflict) => found += 1,
+                // Only a later listing without the key shows that it is really gone.
+                Ok(Fetched::NotFound) => found += self.fail(&key, &listed_but_missing()),
+                Err(error) => found += self.fail(&key, &error),
             }
         }
         found
     }
+
+    /// Records a failure. Returns 1, because the key needs another round.
+    fn fail(&mut self, key: &str, error: &DomainError) -> u64 {
+        if self.note.failures.len() < NAMED {
+            self.note.failures.push(format!("{key}: {error}"));
+        }
+        1
+    }
+}
+
+fn listed_but_missing() -> DomainError {
+    failed("it lists the object, but answers that the object does not exist")
 }
 
 /// By what a version is recognised in another store.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+struct Seen {
     etag: String,
     size: u64,
     modified_secs: u64,
@@ -327,10 +345,6 @@ impl Seen {
         let ObjectVersion { etag, size, modified_ms, .. } = version;
         let born = version.id.born().map_or(modified_ms.saturating_mul(1000), |stamp| stamp.micros);
         Self { etag: etag.clone(), size: *size, modified_secs: modified_ms / 1000, born }
-    }
-
-    pub(crate) fn has_content_of(&self, version: &ObjectVersion) -> bool {
-        (&self.etag, self.size) == (&version.etag, version.size)
     }
 
     /// Dates may be cut or rounded to the second, where they stand in a header.
@@ -358,31 +372,16 @@ impl Order {
     }
 }
 
-/// The keys between the two that are or were here, with their versions and delete markers.
-pub(crate) async fn known(
+/// Those of `keys` that are or were here, with their versions and delete markers.
+async fn known(
     gateway: &Gateway,
     bucket: &Bucket,
-    after: &str,
-    last: &str,
+    keys: BTreeSet<String>,
 ) -> Result<BTreeMap<String, Vec<Seen>>, DomainError> {
-    let mut keys: BTreeMap<String, Vec<Seen>> = BTreeMap::new();
-    let mut start =
-        if after.is_empty() { VersionStart::Beginning } else { VersionStart::AfterKey(after.to_owned()) };
-    loop {
-        let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
-        let page = gateway.objects.list_versions(bucket, list).await?;
-        let mut end = None;
-        for listed in page.entries {
-            if let Listed::Entry(entry) = listed {
-                end = Some((entry.key.clone(), entry.name));
-                keys.entry(entry.key).or_default().push(Seen::of(&entry.version));
-            }
-        }
-        match end.filter(|(key, _)| page.next.is_some() && key.as_str() <= last) {
-            Some((key, name)) => start = VersionStart::After(key, name),
-            None => return Ok(keys),
-        }
-    }
+    let local = local_versions(gateway, bucket, keys).await?.into_iter();
+    Ok(local
+        .map(|(key, versions)| (key, versions.iter().map(|entry| Seen::of(&entry.version)).collect()))
+        .collect())
 }
 
 /// Takes away what an origin that was let go has left: delete markers, where no versions are kept; notes; and the setting itself.
@@ -426,7 +425,7 @@ mod tests {
         let version = |key: &str, modified_ms| {
             let (id, etag) = (VersionId::default(), "e".to_owned());
             let version = ObjectVersion { id, modified_ms, size: 0, etag, checksum: None, detail: None };
-            Earlier { key: key.to_owned(), name: String::new(), version }
+            Earlier { key: key.to_owned(), name: String::new(), is_latest: false, version }
         };
         let mut order = Order::default();
         let dates = [("a", 9000), ("a", 7000), ("a", 7000), ("a", 6000), ("b", 7000)];

@@ -3,44 +3,68 @@
 //! What a read does is `objects::elsewhere`'s; here is how such a store is spoken to, and the work that goes on beside ([`fill`]).
 
 pub mod fill;
+pub(crate) mod listing;
 mod reply;
 
 use crate::auth::outgoing::Signer;
 use crate::auth::sigv4::SigningKeys;
-use crate::domain::{Arrival, DomainError, Earlier, Listed, ObjectEntry, ObjectHead, Origin, Origins};
+use crate::domain::{
+    Arrival, Departure, DomainError, Earlier, ListStart, Listed, Listing, ObjectEntry, ObjectHead, Origin,
+    Origins, VersionMarker,
+};
 use crate::http::body::ResponseBody;
 use crate::http::client::{Client, Received, Remote, read_all};
 use crate::http::percent;
 use async_trait::async_trait;
-use bytes::Bytes;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt as _;
-use futures::stream::BoxStream;
 use hayloft_common::env::Env;
+use hayloft_common::limits::{MAX_LIST_PAGE, MAX_USER_METADATA};
 use hayloft_common::schema::setting;
-use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
-use reply::failed;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use listing::Tokens;
+use parking_lot::Mutex;
+use reply::{failed, name_of};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Longest list or error that is read.
 const MAX_XML: usize = 16 << 20;
-/// How often something that changes nothing is asked for.
-const TRIES: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(200);
+/// Attempts for a read. A client may be waiting, and retries by itself.
+const READ_ATTEMPTS: u32 = 4;
+/// Attempts for a write, whose failure ends an export.
+const WRITE_ATTEMPTS: u32 = 6;
+/// The longest pause before the first retry. It doubles with each attempt.
+const BACKOFF: Duration = Duration::from_millis(400);
+const METADATA: &str = "x-amz-meta-";
+/// Metadata on an exported object whose ETag there differs from ours: `MD5:ETAG`.
+const SOURCE: &str = "x-amz-meta-hayloft-source";
+
+/// The buckets of other stores that were seen to list keys in another order than by bytes.
+type Unordered = Arc<Mutex<BTreeSet<(Remote, String)>>>;
 
 /// Speaks to other stores.
 pub struct Elsewhere {
     client: Client,
     env: Env,
     keys: SigningKeys,
+    unordered: Unordered,
 }
 
 impl Elsewhere {
     /// `env`: with the cluster's time, since signatures hold for minutes.
     pub fn new(env: Env) -> Self {
-        Self { client: Client::new(env.clone()), env, keys: SigningKeys::default() }
+        Self {
+            client: Client::new(env.clone()),
+            env,
+            keys: SigningKeys::default(),
+            unordered: Arc::default(),
+        }
     }
 }
 
@@ -55,7 +79,15 @@ impl Origins for Elsewhere {
             keys: self.keys.clone(),
         };
         let (client, env) = (self.client.clone(), self.env.clone());
-        Ok(Arc::new(Bucket { client, env, remote, bucket: to.bucket.clone(), signer }))
+        Ok(Arc::new(Bucket {
+            client,
+            env,
+            remote,
+            bucket: to.bucket.clone(),
+            signer,
+            unordered: self.unordered.clone(),
+            has_opaque_etags: AtomicBool::new(false),
+        }))
     }
 }
 
@@ -66,6 +98,9 @@ struct Bucket {
     remote: Remote,
     bucket: String,
     signer: Signer,
+    unordered: Unordered,
+    /// An upload got an ETag that is not its MD5, as with SSE-KMS.
+    has_opaque_etags: AtomicBool,
 }
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
@@ -96,44 +131,196 @@ impl Bucket {
         self.client.send(&self.remote, request).await.map_err(failed)
     }
 
-    /// Asks for something, and again if the store is out of order for a moment. `None`: it is not there.
-    async fn get(
+    /// Sends a request, and repeats it with backoff after a connection failure, a 429 or a 5xx.
+    async fn send_with_retries(
         &self,
         method: Method,
         key: &str,
         query: Headers<'_>,
         headers: Headers<'_>,
-    ) -> Result<Option<Response<Received>>, DomainError> {
-        let mut tries = 0;
+        body: impl Fn() -> ResponseBody,
+    ) -> Result<Response<Received>, DomainError> {
+        let attempts = if method.is_safe() { READ_ATTEMPTS } else { WRITE_ATTEMPTS };
+        let (mut attempt, mut pause) = (1, BACKOFF);
         loop {
-            let answer = self.send(&method, key, query, headers, ResponseBody::Empty).await;
-            tries += 1;
-            let is_passing = match &answer {
-                Ok(response) => {
-                    response.status().is_server_error() || response.status() == StatusCode::TOO_MANY_REQUESTS
-                }
+            let answer = self.send(&method, key, query, headers, body()).await;
+            let is_transient = match answer.as_ref().map(Response::status) {
+                Ok(StatusCode::NOT_IMPLEMENTED) => false,
+                Ok(status) => status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
                 Err(_) => true,
             };
-            if is_passing && tries < TRIES {
-                tokio::time::sleep(PAUSE * 2_u32.pow(tries)).await;
-                continue;
+            if !is_transient || attempt == attempts {
+                return answer;
             }
-            let response = answer?;
-            return match response.status() {
-                StatusCode::NOT_FOUND => Ok(None),
-                status if status.is_success() || status == StatusCode::RANGE_NOT_SATISFIABLE => {
-                    Ok(Some(response))
-                }
-                _ => Err(self.refusal(response).await),
-            };
+            drop(answer);
+            // Jitter keeps parallel requests that were throttled together from returning together.
+            let percent = 50 + (self.env.random_u64() % 51) as u32;
+            tokio::time::sleep(pause * percent / 100).await;
+            (attempt, pause) = (attempt + 1, pause * 2);
         }
+    }
+
+    async fn ask(
+        &self,
+        method: Method,
+        key: &str,
+        query: Headers<'_>,
+        headers: Headers<'_>,
+    ) -> Result<Response<Received>, DomainError> {
+        self.send_with_retries(method, key, query, headers, || ResponseBody::Empty).await
+    }
+
+    /// Gets an object. `None`: the store says that it does not exist.
+    async fn get(
+        &self,
+        key: &str,
+        query: Headers<'_>,
+        headers: Headers<'_>,
+    ) -> Result<Option<Response<Received>>, DomainError> {
+        let response = self.ask(Method::GET, key, query, headers).await?;
+        match response.status() {
+            StatusCode::OK => Ok(Some(response)),
+            StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE if !headers.is_empty() => {
+                Ok(Some(response))
+            }
+            _ => self.expect_missing(response).await.map(|()| None),
+        }
+    }
+
+    /// The response headers of an object. `None`: the store says that it does not exist.
+    async fn headers(&self, key: &str) -> Result<Option<HeaderMap>, DomainError> {
+        let response = self.ask(Method::HEAD, key, &[], &[]).await?;
+        let response = match response.status() {
+            StatusCode::OK => Some(response),
+            // A response to HEAD has no error code, so only a GET tells a missing key from a missing bucket or a proxy's 404.
+            StatusCode::NOT_FOUND => self.get(key, &[], &[("range", "bytes=0-0")]).await?,
+            _ => return Err(self.refusal(response).await),
+        };
+        match response {
+            Some(response) if !response.status().is_success() => Err(self.refusal(response).await),
+            response => Ok(response.map(|response| response.into_parts().0.headers)),
+        }
+    }
+
+    /// Succeeds only for S3's own "no such object". A proxy answers 404 too while the store behind it is down.
+    async fn expect_missing(&self, response: Response<Received>) -> Result<(), DomainError> {
+        let status = response.status();
+        let text = read_all(response.into_body(), MAX_XML).await.map_err(failed)?;
+        match (status, reply::error_code(&text).as_deref()) {
+            (StatusCode::NOT_FOUND, Some("NoSuchKey" | "NoSuchVersion")) => Ok(()),
+            _ => Err(self.refused(status, &text)),
+        }
+    }
+
+    /// The headers of the response to a write, if it succeeded. An error document may come with status 200.
+    async fn expect_written(&self, response: Response<Received>) -> Result<HeaderMap, DomainError> {
+        let (parts, body) = response.into_parts();
+        let text = read_all(body, MAX_XML).await.map_err(failed)?;
+        if parts.status.is_success() && reply::error_code(&text).is_none() {
+            Ok(parts.headers)
+        } else {
+            Err(self.refused(parts.status, &text))
+        }
+    }
+
+    /// Gets an XML document.
+    async fn document(&self, key: &str, query: Headers<'_>) -> Result<Vec<u8>, DomainError> {
+        let response = self.ask(Method::GET, key, query, &[]).await?;
+        if response.status() != StatusCode::OK {
+            return Err(self.refusal(response).await);
+        }
+        read_all(response.into_body(), MAX_XML).await.map_err(failed)
     }
 
     async fn refusal(&self, response: Response<Received>) -> DomainError {
         let status = response.status();
-        let text = read_all(response.into_body(), MAX_XML).await.unwrap_or_default();
-        let (host, said) = (&self.remote.host, reply::message(&text));
-        failed(format!("{host} answers {status}: {said}"))
+        self.refused(status, &read_all(response.into_body(), MAX_XML).await.unwrap_or_default())
+    }
+
+    fn refused(&self, status: StatusCode, text: &[u8]) -> DomainError {
+        failed(format!("{} answers {status}: {}", self.remote.host, reply::message(text)))
+    }
+
+    fn is_unordered(&self) -> bool {
+        self.unordered.lock().contains(&(self.remote.clone(), self.bucket.clone()))
+    }
+
+    async fn list_page(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        start: &ListStart,
+        max: usize,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        let max = max.to_string();
+        let mut query =
+            vec![("list-type", "2"), ("encoding-type", "url"), ("max-keys", &max), ("prefix", prefix)];
+        query.extend(delimiter.map(|delimiter| ("delimiter", delimiter)));
+        let mut after = "";
+        match start {
+            ListStart::After(name) if !name.is_empty() => {
+                after = name;
+                query.push(("start-after", name));
+            }
+            ListStart::Token(token) => query.push(("continuation-token", token)),
+            ListStart::Beginning | ListStart::After(_) => {}
+        }
+        let page = reply::list(&self.document("", &query).await?)?;
+        if matches!(start, ListStart::Token(token) if page.next.as_ref() == Some(token)) {
+            return Err(listing::repeated());
+        }
+        if !listing::is_ordered(&page.entries, after) {
+            self.unordered.lock().insert((self.remote.clone(), self.bucket.clone()));
+        }
+        Ok(page)
+    }
+
+    /// Reads the whole listing to find the first `max` entries after `after`: in a store with another order, any page may hold them.
+    async fn list_unordered(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        after: &str,
+        max: usize,
+    ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
+        let (mut first, mut more) = (BTreeMap::new(), false);
+        let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());
+        loop {
+            let page = self.list_page(prefix, delimiter, &start, MAX_LIST_PAGE).await?;
+            for entry in page.entries.into_iter().filter(|entry| name_of(entry) > after) {
+                first.insert(name_of(&entry).to_owned(), entry);
+                if first.len() > max {
+                    first.pop_last();
+                    more = true;
+                }
+            }
+            let Some(token) = page.next else { return Ok((first.into_values().collect(), more)) };
+            start = ListStart::Token(tokens.follow(token)?);
+        }
+    }
+
+    /// Uploads an object. Returns the MD5 that the store reports, if its ETag is one.
+    async fn upload(
+        &self,
+        key: &str,
+        object: &Departure<'_>,
+        headers: Headers<'_>,
+    ) -> Result<Option<[u8; 16]>, DomainError> {
+        let body = || match object.head.version.size {
+            0 => ResponseBody::Empty,
+            size => ResponseBody::sized((object.body)().map(|piece| piece.map_err(io::Error::other)), size),
+        };
+        let response = self.send_with_retries(Method::PUT, key, &[], headers, body).await?;
+        let headers = self.expect_written(response).await?;
+        match reply::reported_md5(&headers) {
+            Some(md5) if md5 != object.md5 => {
+                Err(failed(format!("the ETag of the uploaded {key} is not the MD5 of what was sent")))
+            }
+            None if !headers.contains_key(header::ETAG) => {
+                Err(failed(format!("the upload of {key} was answered without an ETag")))
+            }
+            md5 => Ok(md5),
+        }
     }
 }
 
@@ -153,7 +340,7 @@ impl Origin for Bucket {
             end => format!("bytes={}-{}", range.start, end.saturating_sub(1)),
         });
         let headers: Vec<(&str, &str)> = range.iter().map(|range| ("range", range.as_str())).collect();
-        let Some(response) = self.get(Method::GET, key, &[], &headers).await? else { return Ok(None) };
+        let Some(response) = self.get(key, &[], &headers).await? else { return Ok(None) };
         if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
             // Who asks is told so, with the size.
             let Some(head) = self.head(key).await? else { return Ok(None) };
@@ -164,45 +351,59 @@ impl Origin for Bucket {
     }
 
     async fn head(&self, key: &str) -> Result<Option<ObjectHead>, DomainError> {
-        let response = self.get(Method::HEAD, key, &[], &[]).await?;
-        response.map(|response| reply::head(response.headers()).map(|(head, _)| head)).transpose()
+        self.headers(key).await?.map(|headers| reply::head(&headers).map(|(head, _)| head)).transpose()
     }
 
     async fn tags(&self, key: &str, version: Option<&str>) -> Result<Option<String>, DomainError> {
         let mut query = vec![("tagging", "")];
         query.extend(version.map(|version| ("versionId", version)));
-        let Some(response) = self.get(Method::GET, key, &query, &[]).await? else { return Ok(None) };
-        reply::tags(&read_all(response.into_body(), MAX_XML).await.map_err(failed)?)
+        reply::tags(&self.document(key, &query).await?)
     }
 
     async fn keeps_versions(&self) -> Result<bool, DomainError> {
-        let response = self.send(&Method::GET, "", &[("versioning", "")], &[], ResponseBody::Empty).await?;
-        if response.status().is_server_error() && response.status() != StatusCode::NOT_IMPLEMENTED {
-            return Err(self.refusal(response).await);
-        }
-        // A store that does not know the question keeps none.
+        let response = self.ask(Method::GET, "", &[("versioning", "")], &[]).await?;
+        let status = response.status();
         let text = read_all(response.into_body(), MAX_XML).await.map_err(failed)?;
-        Ok(reply::keeps_versions(&text))
+        match status {
+            StatusCode::OK => reply::keeps_versions(&text),
+            // A store without versioning keeps no versions. Any other refusal leaves the question open.
+            _ if reply::error_code(&text).as_deref() == Some("NotImplemented") => Ok(false),
+            _ => Err(failed(format!(
+                "GetBucketVersioning failed with {status}: {}. The key needs s3:GetBucketVersioning",
+                reply::message(&text)
+            ))),
+        }
     }
 
     async fn versions(
         &self,
-        after: Option<(&str, &str)>,
+        start: Option<&VersionMarker>,
         max: usize,
-    ) -> Result<(Vec<Earlier>, bool), DomainError> {
+    ) -> Result<(Vec<Earlier>, Option<VersionMarker>), DomainError> {
         let max = max.to_string();
         let mut query = vec![("versions", ""), ("encoding-type", "url"), ("max-keys", &max)];
-        if let Some((key, version)) = after {
-            query.extend([("key-marker", key), ("version-id-marker", version)]);
+        if let Some(VersionMarker { key, version }) = start {
+            query.push(("key-marker", key));
+            query.extend(version.as_deref().map(|version| ("version-id-marker", version)));
         }
-        let response = self.get(Method::GET, "", &query, &[]).await?;
-        let response = response.ok_or_else(|| failed(format!("there is no bucket {}", self.bucket)))?;
-        reply::versions(&read_all(response.into_body(), MAX_XML).await.map_err(failed)?)
+        let (versions, next) = reply::versions(&self.document("", &query).await?)?;
+        if next.is_some() && next.as_ref() == start {
+            return Err(listing::repeated());
+        }
+        Ok((versions, next))
     }
 
     async fn open_version(&self, key: &str, name: &str) -> Result<Option<Arrival>, DomainError> {
-        let response = self.get(Method::GET, key, &[("versionId", name)], &[]).await?;
-        response.map(arrival).transpose()
+        self.get(key, &[("versionId", name)], &[]).await?.map(arrival).transpose()
+    }
+
+    async fn page(
+        &self,
+        prefix: &str,
+        start: &ListStart,
+        max: usize,
+    ) -> Result<Listing<ObjectEntry>, DomainError> {
+        self.list_page(prefix, None, start, max).await
     }
 
     async fn list(
@@ -212,42 +413,74 @@ impl Origin for Bucket {
         after: &str,
         max: usize,
     ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
-        let max = max.to_string();
-        let mut query =
-            vec![("list-type", "2"), ("encoding-type", "url"), ("max-keys", &max), ("prefix", prefix)];
-        query.extend(delimiter.map(|delimiter| ("delimiter", delimiter)));
-        query.extend((!after.is_empty()).then_some(("start-after", after)));
-        let response = self.get(Method::GET, "", &query, &[]).await?;
-        let response = response.ok_or_else(|| failed(format!("there is no bucket {}", self.bucket)))?;
-        reply::list(&read_all(response.into_body(), MAX_XML).await.map_err(failed)?)
+        let (mut start, mut tokens) = (ListStart::After(after.to_owned()), Tokens::new());
+        while !self.is_unordered() {
+            let Listing { mut entries, next } = self.list_page(prefix, delimiter, &start, max).await?;
+            if self.is_unordered() {
+                break;
+            }
+            entries.retain(|entry| name_of(entry) > after);
+            entries.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+            match next {
+                Some(token) if entries.is_empty() => start = ListStart::Token(tokens.follow(token)?),
+                next => return Ok((entries, next.is_some())),
+            }
+        }
+        self.list_unordered(prefix, delimiter, after, max).await
     }
 
-    async fn put(
-        &self,
-        key: &str,
-        head: &ObjectHead,
-        body: BoxStream<'static, Result<Bytes, DomainError>>,
-    ) -> Result<(), DomainError> {
-        let size = head.version.size;
-        let length = size.to_string();
-        let mut headers: Vec<(&str, &str)> = head
+    async fn put(&self, key: &str, object: Departure<'_>) -> Result<(), DomainError> {
+        let version = &object.head.version;
+        let (length, checksum, md5) =
+            (version.size.to_string(), BASE64.encode(object.md5), hex::encode(object.md5));
+        let source = format!("{md5}:{}", version.etag);
+        let mut headers: Vec<(&str, &str)> = object
+            .head
             .headers()
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .filter(|(name, _)| {
-                !name.starts_with("x-amz-object-lock") && !name.starts_with("hayloft") && *name != "x-amz-acl"
+                !name.starts_with("x-amz-object-lock")
+                    && !name.starts_with("hayloft")
+                    && !["x-amz-acl", SOURCE].contains(name)
             })
             .collect();
-        headers.push((header::CONTENT_LENGTH.as_str(), &length));
-        let body = match size {
-            0 => ResponseBody::Empty,
-            _ => ResponseBody::sized(body.map(|piece| piece.map_err(io::Error::other)), size),
-        };
-        let response = self.send(&Method::PUT, key, &[], &headers, body).await?;
-        if response.status().is_success() { Ok(()) } else { Err(self.refusal(response).await) }
+        headers
+            .extend([(header::CONTENT_LENGTH.as_str(), length.as_str()), ("content-md5", checksum.as_str())]);
+        let mut marked = headers.clone();
+        marked.push((SOURCE, &source));
+        let metadata =
+            marked.iter().filter_map(|(name, value)| Some(name.strip_prefix(METADATA)?.len() + value.len()));
+        let has_room = metadata.sum::<usize>() <= MAX_USER_METADATA;
+        // The user's metadata stays untouched wherever the ETag can show that both sides are equal.
+        if !has_room || (version.etag == md5 && !self.has_opaque_etags.load(Ordering::Relaxed)) {
+            if self.upload(key, &object, &headers).await?.is_some() {
+                return Ok(());
+            }
+            self.has_opaque_etags.store(true, Ordering::Relaxed);
+        }
+        if !has_room {
+            return Err(failed(format!(
+                "{key} was uploaded but cannot be compared: its ETag there is not an MD5, and its metadata has no room for {SOURCE}"
+            )));
+        }
+        self.upload(key, &object, &marked).await.map(drop)
+    }
+
+    async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
+        let Some(headers) = self.headers(key).await? else { return Ok(false) };
+        let source = headers.get(SOURCE).and_then(|value| value.to_str().ok()?.split_once(':'));
+        // An application may have rewritten the object and kept its metadata.
+        let has_content =
+            |sent: &str| reply::reported_md5(&headers).is_none_or(|md5| hex::encode(md5) == sent);
+        Ok(source.is_some_and(|(md5, source)| source == etag && has_content(md5)))
     }
 
     async fn delete(&self, key: &str) -> Result<(), DomainError> {
-        self.get(Method::DELETE, key, &[], &[]).await.map(drop)
+        let response = self.ask(Method::DELETE, key, &[], &[]).await?;
+        if response.status() == StatusCode::NOT_FOUND {
+            return self.expect_missing(response).await;
+        }
+        self.expect_written(response).await.map(drop)
     }
 }

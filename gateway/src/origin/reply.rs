@@ -1,12 +1,12 @@
 //! What other stores answer, in our own terms. Pure.
 
-use crate::domain::{DomainError, Earlier, Listed, ObjectEntry, ObjectHead};
+use crate::domain::{DomainError, Earlier, Listed, Listing, ObjectEntry, ObjectHead, VersionMarker};
 use crate::http::{date, percent};
 use crate::s3::headers::to_store;
 use crate::s3::xml::{Element, parse};
 use hayloft_common::date::read_iso;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectVersion};
+use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectVersion, Retention, RetentionMode};
 use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
 use std::ops::Range;
@@ -43,7 +43,8 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(ObjectHead, Range<u64>), Doma
     let etag = text(headers, "etag").map(etag_of).filter(|etag| !etag.is_empty());
     let etag = etag.ok_or_else(|| failed("it gives no ETag"))?;
     let modified = text(headers, header::LAST_MODIFIED.as_str()).and_then(date::parse_http);
-    let stored = to_store(headers).map_err(|e| failed(e.message))?;
+    let mut stored = to_store(headers).map_err(|e| failed(e.message))?;
+    lock(headers)?.set(&mut stored);
     let data = ObjectData::Inline(Vec::new());
     let detail = ObjectDetail { headers: stored, checksum: None, parts: Vec::new(), data };
     let version = ObjectVersion {
@@ -51,6 +52,35 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(ObjectHead, Range<u64>), Doma
         ..version(modified.unwrap_or_default() * 1000, size, etag)
     };
     Ok((ObjectHead { version, stamp: Stamp::ZERO, part: None }, bytes))
+}
+
+/// An object's retention and legal hold. A lock that cannot be parsed is an error: a guess would drop it or keep the object forever.
+fn lock(headers: &HeaderMap) -> Result<Lock, DomainError> {
+    let value = |name| text(headers, name).filter(|value| !value.is_empty());
+    let invalid = || failed("the object's x-amz-object-lock headers are invalid");
+    let mode = match value("x-amz-object-lock-mode") {
+        None => None,
+        Some("GOVERNANCE") => Some(RetentionMode::Governance),
+        Some("COMPLIANCE") => Some(RetentionMode::Compliance),
+        Some(_) => return Err(invalid()),
+    };
+    let retention = match (mode, value("x-amz-object-lock-retain-until-date")) {
+        (None, None) => None,
+        (Some(mode), Some(until)) => Some(Retention { mode, until_ms: read_iso(until).ok_or_else(invalid)? }),
+        _ => return Err(invalid()),
+    };
+    let legal_hold = match value("x-amz-object-lock-legal-hold") {
+        None => None,
+        Some("ON") => Some(true),
+        Some("OFF") => Some(false),
+        Some(_) => return Err(invalid()),
+    };
+    Ok(Lock { retention, legal_hold })
+}
+
+/// The MD5 that a response to a PUT or HEAD reports, if its `ETag` is one.
+pub(super) fn reported_md5(headers: &HeaderMap) -> Option<[u8; 16]> {
+    md5(headers, &etag_of(text(headers, "etag")?))
 }
 
 /// The MD5 of an object, where its `ETag` is that: not of parts, nor of what is encrypted with a key.
@@ -62,8 +92,19 @@ pub(super) fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
     is_md5.then_some(md5)
 }
 
-fn document(xml: &[u8]) -> Result<Element, DomainError> {
-    parse(xml).map_err(|e| failed(format!("its XML is not understood: {e}")))
+/// Parses a document with the root element `name`. Stores may send an error document with status 200.
+fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
+    let root = parse(xml).map_err(|e| failed(format!("its XML is not understood: {e}")))?;
+    if root.name != name {
+        return Err(failed(format!("expected {name}, but received {}: {}", root.name, message(xml))));
+    }
+    Ok(root)
+}
+
+/// The code of an S3 error document.
+pub(super) fn error_code(xml: &[u8]) -> Option<String> {
+    let root = parse(xml).ok().filter(|root| root.name == "Error")?;
+    Some(root.child_text("Code").unwrap_or_default().trim().to_owned())
 }
 
 /// What an error says.
@@ -93,34 +134,49 @@ fn modified(element: &Element) -> u64 {
     modified.unwrap_or_default()
 }
 
-fn is_cut(root: &Element) -> bool {
-    root.child_text("IsTruncated") == Some("true")
+fn is_truncated(root: &Element) -> Result<bool, DomainError> {
+    match root.child_text("IsTruncated").map(str::trim) {
+        Some("true") => Ok(true),
+        Some("false") => Ok(false),
+        _ => Err(failed("its listing lacks a valid IsTruncated")),
+    }
 }
 
 /// Whether a bucket keeps versions, or did.
-pub(super) fn keeps_versions(xml: &[u8]) -> bool {
-    parse(xml).is_ok_and(|root| matches!(root.child_text("Status"), Some("Enabled" | "Suspended")))
+pub(super) fn keeps_versions(xml: &[u8]) -> Result<bool, DomainError> {
+    match document(xml, "VersioningConfiguration")?.child_text("Status").map(str::trim) {
+        Some("Enabled" | "Suspended") => Ok(true),
+        None | Some("" | "Disabled" | "Off") => Ok(false),
+        Some(other) => Err(failed(format!("its versioning status `{other}` is unknown"))),
+    }
 }
 
-/// A page of versions and delete markers, as the store orders them, and whether there is more.
-pub(super) fn versions(xml: &[u8]) -> Result<(Vec<Earlier>, bool), DomainError> {
-    let root = document(xml)?;
+/// A page of versions and delete markers, as the store orders them, and where the listing continues.
+pub(super) fn versions(xml: &[u8]) -> Result<(Vec<Earlier>, Option<VersionMarker>), DomainError> {
+    let root = document(xml, "ListVersionsResult")?;
     let mut versions = Vec::new();
     for element in &root.children {
         let version = match element.name.as_str() {
-            "Version" => listed(element)?,
+            "Version" => Some(listed(element)?)
+                .filter(|version| !version.is_marker())
+                .ok_or_else(|| failed("its listing has a version without an ETag"))?,
             "DeleteMarker" => version(modified(element), 0, String::new()),
             _ => continue,
         };
         let name = element.child_text("VersionId").unwrap_or("null").to_owned();
-        versions.push(Earlier { key: name_in(&root, element, "Key")?, name, version });
+        let is_latest = element.child_text("IsLatest").map(str::trim) == Some("true");
+        versions.push(Earlier { key: name_in(&root, element, "Key")?, name, is_latest, version });
     }
-    Ok((versions, is_cut(&root)))
+    if !is_truncated(&root)? {
+        return Ok((versions, None));
+    }
+    let version = root.child_text("NextVersionIdMarker").filter(|id| !id.is_empty()).map(str::to_owned);
+    Ok((versions, Some(VersionMarker { key: name_in(&root, &root, "NextKeyMarker")?, version })))
 }
 
-/// A page of objects and rolled-up prefixes, in order, and whether there is more.
-pub(super) fn list(xml: &[u8]) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError> {
-    let root = document(xml)?;
+/// A page of objects and rolled-up prefixes, as the store orders them.
+pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
+    let root = document(xml, "ListBucketResult")?;
     let mut entries = Vec::new();
     for element in &root.children {
         match element.name.as_str() {
@@ -132,11 +188,15 @@ pub(super) fn list(xml: &[u8]) -> Result<(Vec<Listed<ObjectEntry>>, bool), Domai
             _ => {}
         }
     }
-    entries.sort_by(|a, b| name_of(a).cmp(name_of(b)));
-    Ok((entries, is_cut(&root)))
+    if !is_truncated(&root)? {
+        return Ok(Listing { entries, next: None });
+    }
+    let token = root.child_text("NextContinuationToken").filter(|token| !token.is_empty());
+    let token = token.ok_or_else(|| failed("its listing is truncated but lacks a NextContinuationToken"))?;
+    Ok(Listing { entries, next: Some(token.to_owned()) })
 }
 
-fn name_of(entry: &Listed<ObjectEntry>) -> &str {
+pub(super) fn name_of(entry: &Listed<ObjectEntry>) -> &str {
     match entry {
         Listed::Entry(entry) => &entry.key,
         Listed::Prefix(prefix) => prefix,
@@ -145,7 +205,7 @@ fn name_of(entry: &Listed<ObjectEntry>) -> &str {
 
 /// Tags, as they stand in a header.
 pub(super) fn tags(xml: &[u8]) -> Result<Option<String>, DomainError> {
-    let root = document(xml)?;
+    let root = document(xml, "Tagging")?;
     let tags = root.children.iter().filter(|element| element.name == "TagSet").flat_map(|set| &set.children);
     let pairs = tags.filter_map(|tag| {
         let (key, value) = (tag.child_text("Key")?, tag.child_text("Value")?);
@@ -183,14 +243,16 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read_in_order() {
+    fn lists_keep_the_order_and_token_of_the_store() {
         let xml = "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>\
             <Contents><Key>b+c%2B</Key><Size>3</Size><ETag>&quot;e&quot;</ETag><LastModified>2030-01-01T00:00:00Z</LastModified></Contents>\
-            <CommonPrefixes><Prefix>a%2F</Prefix></CommonPrefixes></ListBucketResult>";
-        let (entries, more) = list(xml.as_bytes()).unwrap();
-        assert!(more && matches!(&entries[0], Listed::Prefix(prefix) if prefix == "a/"));
+            <CommonPrefixes><Prefix>a%2F</Prefix></CommonPrefixes><NextContinuationToken>t+</NextContinuationToken></ListBucketResult>";
+        let Listing { entries, next } = list(xml.as_bytes()).unwrap();
         assert!(
-            matches!(&entries[1], Listed::Entry(entry) if entry.key == "b c+" && entry.version.etag == "e")
+            next.as_deref() == Some("t+") && matches!(&entries[1], Listed::Prefix(prefix) if prefix == "a/")
+        );
+        assert!(
+            matches!(&entries[0], Listed::Entry(entry) if entry.key == "b c+" && entry.version.etag == "e")
         );
         let tagging = "<Tagging><TagSet><Tag><Key>a b</Key><Value>1</Value></Tag></TagSet></Tagging>";
         assert_eq!(tags(tagging.as_bytes()).unwrap().as_deref(), Some("a%20b=1"));
@@ -202,14 +264,15 @@ mod tests {
         let text = b"<ListVersionsResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>\
             <DeleteMarker><Key>a%20b</Key><VersionId>3</VersionId><LastModified>2026-01-02T00:00:00.000Z</LastModified></DeleteMarker>\
             <Version><Key>a%20b</Key><VersionId>2</VersionId><Size>5</Size><ETag>&quot;e&quot;</ETag></Version>\
-            </ListVersionsResult>";
+            <NextKeyMarker>a%20b</NextKeyMarker></ListVersionsResult>";
         let (versions, more) = versions(text).unwrap();
         let seen: Vec<_> =
             versions.iter().map(|v| (v.key.as_str(), v.name.as_str(), v.version.is_marker())).collect();
-        assert_eq!((seen, more), (vec![("a b", "3", true), ("a b", "2", false)], true));
-        assert!(keeps_versions(
-            b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>"
-        ));
-        assert!(!keeps_versions(b"<VersioningConfiguration/>") && !keeps_versions(b"what?"));
+        assert_eq!(seen, [("a b", "3", true), ("a b", "2", false)]);
+        assert_eq!(more, Some(VersionMarker { key: "a b".into(), version: None }));
+        let suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
+        assert!(keeps_versions(suspended).unwrap());
+        assert!(!keeps_versions(b"<VersioningConfiguration/>").unwrap());
+        assert!(keeps_versions(b"what?").is_err());
     }
 }
