@@ -1,84 +1,59 @@
 #!/usr/bin/env bash
-# Builds the stores that `hayloft-loadtest beside` starts, from the package registries of their languages.
+# Links the programs of other stores into one folder, for `hayloft-loadtest beside` and the migration tests.
 #
-#     loadtest/stores.sh [FOLDER] [garage] [minio] [seaweedfs]
+#     loadtest/stores.sh [FOLDER] [garage] [minio] [seaweedfs] [mc]
 #
-# Into target/stores and all of them, if not said otherwise. What is there already is not built again. What cannot be
-# built is named at the end with the reason, and the others are built all the same.
-# JOBS=1 leaves the other cores alone. Versions may be set as below.
+# The defaults are target/stores and all four; `mc` is MinIO's client. A program on PATH is used as it is. The others are
+# installed from conda-forge with micromamba, once. What is unavailable is listed at the end and does not stop the rest.
+# The variables below choose the versions to install.
 set -euo pipefail
 
-GARAGE=${GARAGE:-2.5.0}
-# Neither has versions that the Go tools know: a commit's time and name stand for one.
-MINIO=${MINIO:-v0.0.0-20260212201848-7aac2a2c5b7c}
-SEAWEEDFS=${SEAWEEDFS:-v0.0.0-20261109003541-7506e5f91cd6}
-JOBS=${JOBS:-$(nproc)}
+GARAGE=${GARAGE:-2.2.0}
+MINIO=${MINIO:-2025.01.20.14.49.07}
+SEAWEEDFS=${SEAWEEDFS:-4.18}
+MC=${MC:-2025.08.13.08.35.41}
 
 folder=$(realpath -m "${1:-$(dirname "$0")/../target/stores}")
 shift || true
-[ $# -gt 0 ] || set -- garage minio seaweedfs
+[ $# -gt 0 ] || set -- garage minio seaweedfs mc
 mkdir -p "$folder"
 
-garage() {
-    # Optimised across crates as Hayloft's releases are: what is compared was built alike.
-    # Of the engines only LMDB is used, and K2V is not compared.
-    CARGO_PROFILE_RELEASE_LTO=fat cargo install garage --version "$GARAGE" --locked --jobs "$JOBS" \
-        --no-default-features --features bundled-libs,lmdb,metrics \
-        --root "$folder/build" --target-dir "$folder/build/garage"
-    mv "$folder/build/bin/garage" "$folder/garage"
-}
-
-# NAME PACKAGE VERSION [LINKER'S FLAGS]: a program of a Go module, by way of a module of its own that needs it.
-go_program() {
-    mkdir -p "$folder/build/$1"
-    cd "$folder/build/$1"
-    [ -e go.mod ] || go mod init "stores/$1"
-    go get "$2@$3"
-    CGO_ENABLED=0 go build -p "$JOBS" -ldflags "-s -w ${4:-}" -o "$folder/$1" "$2"
-}
-
-minio() {
-    # Otherwise the program doesn't know its own version.
-    go_program minio github.com/minio/minio "$MINIO" "-X github.com/minio/minio/cmd.ReleaseTag=$MINIO"
-}
-
-seaweedfs() {
-    go_program seaweedfs github.com/seaweedfs/seaweedfs/weed "$SEAWEEDFS"
-}
-
 missing=()
+peers=
 for store; do
     case $store in
-        garage) version=$GARAGE needs="cargo cc" ;;
-        minio) version=$MINIO needs=go ;;
-        seaweedfs) version=$SEAWEEDFS needs=go ;;
-        *) echo "there is no recipe for \"$store\": garage, minio and seaweedfs" >&2; exit 2 ;;
+        garage) program=garage package=garage=$GARAGE ;;
+        minio) program=minio package=minio-server=$MINIO ;;
+        seaweedfs) program=weed package=seaweedfs=$SEAWEEDFS ;;
+        mc) program=mc package=minio-client=$MC ;;
+        *) echo "unknown store \"$store\": choose garage, minio, seaweedfs or mc" >&2; exit 2 ;;
     esac
-    done=$folder/$store.version
-    if [ -x "$folder/$store" ] && [ "$(cat "$done" 2>/dev/null)" = "$version" ]; then
-        echo "$store $version is there"
-        continue
+    path=$(command -v "$program" || true)
+    # Midnight Commander is also called `mc`.
+    if [ "$store" = mc ] && [ -n "$path" ] && [[ $("$path" --version 2>&1) != *MinIO* ]]; then
+        path=
     fi
-    for tool in $needs; do
-        command -v "$tool" >/dev/null || { missing+=("$store: \`$tool\` is not installed"); continue 2; }
-    done
-    echo "building $store $version"
-    log=$folder/$store.log
-    # A process of its own: `set -e` holds in it, which it would not within a condition.
-    set +e
-    (set -e; "$store") >"$log" 2>&1
-    status=$?
-    set -e
-    if [ $status = 0 ]; then
-        echo "$version" >"$done"
-    else
-        missing+=("$store: $(grep -v '^ *$' "$log" | tail -1) (all of it in $log)")
+    if [ -z "$path" ]; then
+        prefix=$folder/conda/${package/=/-}
+        path=$prefix/bin/$program
+        if [ ! -x "$path" ]; then
+            if ! command -v micromamba >/dev/null; then
+                missing+=("$store: put \`$program\` on PATH, or install micromamba")
+                continue
+            fi
+            if ! micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$package" >"$folder/$store.log" 2>&1; then
+                missing+=("$store: $package could not be installed: see $folder/$store.log")
+                continue
+            fi
+        fi
     fi
+    [ "$path" -ef "$folder/$store" ] || ln -sfn "$(realpath "$path")" "$folder/$store"
+    echo "$store is $path"
+    [ "$store" = mc ] || peers+=" --peer $store=$folder/$store"
 done
 
-peers=$(for store; do [ ! -e "$folder/$store.version" ] || printf ' --peer %s=%s' "$store" "$folder/$store"; done)
 [ -z "$peers" ] || echo "ready: hayloft-loadtest beside$peers"
 if [ ${#missing[@]} -gt 0 ]; then
-    printf 'not built: %s\n' "${missing[@]}" >&2
+    printf 'not available: %s\n' "${missing[@]}" >&2
     exit 1
 fi

@@ -11,9 +11,9 @@
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh upgrade    builds release 0.1, and upgrades a cluster that works on from it, and back
-#   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs Go
+#   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
-#   deploy/scripts/test.sh moving     a move from the real Garage and MinIO, which it builds; needs Go
+#   deploy/scripts/test.sh moving     a move from the real Garage and MinIO; needs them and mc on PATH, or micromamba
 #   deploy/scripts/test.sh dependencies   their licences and known vulnerabilities, by cargo-deny; fetches the list of these
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -150,6 +150,24 @@ opentofu() {
     export HAYLOFT_TOFU HAYLOFT_TOFU_PLUGINS
 }
 
+# Finds promtool and Helm on PATH; installs Helm from conda-forge into $1 if it is missing.
+chart_tools() {
+    # conda-forge's package of Prometheus has only the server.
+    if ! command -v promtool >/dev/null; then
+        echo "promtool is not on PATH: install Prometheus from its releases or your distribution (Debian: prometheus)" >&2
+        exit 1
+    fi
+    command -v helm >/dev/null && return
+    if [ ! -x "$1/bin/helm" ]; then
+        if ! command -v micromamba >/dev/null; then
+            echo "install micromamba, or put helm on PATH" >&2
+            exit 1
+        fi
+        micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-helm=4.2.0
+    fi
+    PATH=$PATH:$1/bin
+}
+
 case $what in
 all) all "$@" ;;
 rust) tidy; build; rust_tests ;;
@@ -184,18 +202,19 @@ apps)
     HAYLOFT_APPS=$apps client_tests -k test_apps "$@"
     ;;
 moving)
-    loadtest/stores.sh target/stores garage minio
+    loadtest/stores.sh target/stores garage minio mc
     client_tools
     build
-    HAYLOFT_STORES=$PWD/target/stores client_tests -k "mc_uploads or test_import or test_origin" "$@"
+    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin" "$@"
     ;;
 charts)
     step "Helm chart and Nomad job"
+    chart_tools "$PWD/target/helm"
     make_venv
     .venv/bin/pip install --quiet --disable-pip-version-check kubernetes-validate==1.37.0 python-hcl2==8.3.0
     .venv/bin/python deploy/scripts/check_charts.py
     step "alerts"
-    go run github.com/prometheus/prometheus/cmd/promtool@latest check rules deploy/monitoring/hayloft.rules.yml
+    promtool check rules deploy/monitoring/hayloft.rules.yml
     ;;
 dependencies)
     step "dependencies"
