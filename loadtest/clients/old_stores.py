@@ -1,5 +1,6 @@
-"""Other stores from which people move to Hayloft: their real programs, as `loadtest/stores.sh` builds them."""
+"""Other stores from which people move to Hayloft: their real programs, as `loadtest/stores.sh` provides them."""
 
+import json
 import os
 import pathlib
 import re
@@ -7,10 +8,13 @@ import secrets
 import socket
 import subprocess
 import urllib.parse
+import zipfile
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import boto3
 from botocore.config import Config
+from botocore.exceptions import ClientError
 from conftest import wait_for
 from ports import free_port
 
@@ -35,6 +39,38 @@ def client(s3: dict[str, Any]) -> Any:
     )
 
 
+def statement(effect: str, actions: str, *resources: str, **more: Any) -> dict[str, Any]:
+    return {"Effect": effect, "Action": actions.split(), "Resource": [f"arn:aws:s3:::{one}" for one in resources], **more}
+
+
+def policy(*statements: dict[str, Any]) -> dict[str, Any]:
+    return {"Version": "2012-10-17", "Statement": list(statements)}
+
+
+def allows(operation: Callable[..., Any], **arguments: Any) -> bool:
+    """Whether a request is authorized. Any failure other than a denial is raised."""
+    try:
+        operation(**arguments)
+    except ClientError as error:
+        if error.response["ResponseMetadata"]["HTTPStatusCode"] != 403:
+            raise
+        return False
+    return True
+
+
+def allowed_requests(s3: Any, bucket: str, objects: Iterable[str]) -> set[str]:
+    """Which of a fixed set of requests a client may make. The given objects must exist, and are left unchanged."""
+    results = {"versioning": allows(s3.get_bucket_versioning, Bucket=bucket)}
+    for prefix in ("", "kid/"):
+        results[f"list {prefix}"] = allows(s3.list_objects_v2, Bucket=bucket, Prefix=prefix)
+    for name in objects:
+        results[f"get {name}"] = allows(s3.get_object, Bucket=bucket, Key=name)
+        results[f"tags {name}"] = allows(s3.get_object_tagging, Bucket=bucket, Key=name)
+        results[f"put {name}"] = allows(s3.put_object, Bucket=bucket, Key=f"{name}.new", Body=b"x")
+        results[f"delete {name}"] = allows(s3.delete_object, Bucket=bucket, Key=f"{name}.new")
+    return {request for request, is_allowed in results.items() if is_allowed}
+
+
 class Minio:
     def __init__(self, directory: pathlib.Path) -> None:
         ports = [free_port(), free_port()]
@@ -42,11 +78,31 @@ class Minio:
         self.s3 = {"endpoints": [f"http://127.0.0.1:{ports[0]}"], "access_key": "minio-root", "secret_key": secret}
         self.s3["region"] = "us-east-1"
         addresses = ["--address", f"127.0.0.1:{ports[0]}", "--console-address", f"127.0.0.1:{ports[1]}"]
-        environment = {**os.environ, "MINIO_ROOT_USER": "minio-root", "MINIO_ROOT_PASSWORD": secret}
+        environment = {**os.environ, "MINIO_ROOT_USER": "minio-root", "MINIO_ROOT_PASSWORD": secret, "MINIO_UPDATE": "off"}
+        self.work = directory.parent
         self.process = subprocess.Popen(
             [f"{STORES}/minio", "server", "--quiet", *addresses, str(directory)], env=environment, stdout=subprocess.DEVNULL
         )
         wait_for(lambda: is_open(self.s3["endpoints"][0]))
+
+    def mc(self, *arguments: str | dict[str, Any]) -> None:
+        """Runs MinIO's client, which knows this server as `old`. A dict is passed as a JSON file."""
+        root = self.s3["endpoints"][0].replace("//", f"//{self.s3['access_key']}:{self.s3['secret_key']}@")
+        environment = {**os.environ, "MC_HOST_old": root, "MC_CONFIG_DIR": str(self.work / "mc")}
+        words = []
+        for argument in arguments:
+            if isinstance(argument, dict):
+                (self.work / "argument.json").write_text(json.dumps(argument))
+            words.append(argument if isinstance(argument, str) else "argument.json")
+        subprocess.run([f"{STORES}/mc", *words], env=environment, cwd=self.work, check=True, stdout=subprocess.DEVNULL)
+
+    def export(self) -> str:
+        """Exports users and bucket settings, and returns the folder that holds them."""
+        for part in ("iam", "bucket"):
+            self.mc("admin", "cluster", part, "export", "old")
+        for packed in self.work.glob("*.zip"):
+            zipfile.ZipFile(packed).extractall(self.work / "export")
+        return str(self.work / "export")
 
     def client(self) -> Any:
         return client(self.s3)

@@ -1,21 +1,16 @@
 """`hayloft import`, from the real programs of other stores."""
 
-import json
-import os
 import pathlib
-import subprocess
-import zipfile
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
-from conftest import ROOT, Cluster, wait_for
-from old_stores import STORES, Garage, Minio, client
+from conftest import Cluster, wait_for
+from old_stores import STORES, Garage, Minio, allowed_requests, allows, client, policy, statement
 from test_origin import ODD, keys
 
 pytestmark = pytest.mark.skipif(not STORES, reason="HAYLOFT_STORES names no folder with other stores: loadtest/stores.sh")
-MC = ROOT / "target" / "clients" / "mc" / "mc"
 
 
 @pytest.fixture
@@ -51,7 +46,9 @@ def test_garage_with_all_that_it_holds(home: Cluster, tmp_path: pathlib.Path) ->
         token.chmod(0o600)
         store = ["--url", garage.admin, "--token-file", str(token), "--fill-from", garage.s3["endpoints"][0]]
         command = ["import", "garage", *store, "--region", "garage"]
-        assert home.ctl(*command) == {"keys": 1, "buckets": 2, "left": []}
+        planned = home.ctl(*command)
+        assert (planned["keys"], planned["buckets"], len(planned["left"])) == (1, 2, 1)
+        assert "site is not filled" in planned["left"][0]
         assert "photos" not in str(home.ctl("bucket", "list")), "it was only shown"
         # The site has no key that could read it there.
         done = home.ctl(*command, "--yes", check=False)
@@ -66,16 +63,9 @@ def test_garage_with_all_that_it_holds(home: Cluster, tmp_path: pathlib.Path) ->
         garage.stop()
 
 
-@pytest.mark.skipif(not MC.exists(), reason="there is no `mc`: test_sdks.py builds it")
 def test_minio_with_users_groups_and_settings(home: Cluster, tmp_path: pathlib.Path) -> None:
     minio = Minio(tmp_path / "minio")
-    address = minio.s3["endpoints"][0].removeprefix("http://")
-    root = f"http://{minio.s3['access_key']}:{minio.s3['secret_key']}@{address}"
-    environment = {**os.environ, "MC_HOST_old": root, "MC_CONFIG_DIR": str(tmp_path / "mc")}
-
-    def mc(*arguments: str) -> None:
-        subprocess.run([MC, *arguments], env=environment, cwd=tmp_path, check=True, capture_output=True)
-
+    mc = minio.mc
     try:
         there = minio.client()
         for bucket in ("photos", "logs"):
@@ -83,10 +73,7 @@ def test_minio_with_users_groups_and_settings(home: Cluster, tmp_path: pathlib.P
             there.put_object(Bucket=bucket, Key="a", Body=bucket.encode())
         for user in ("anna", "ben", "cleo"):
             mc("admin", "user", "add", "old", user, f"secret-of-{user}")
-        resources = ["arn:aws:s3:::photos", "arn:aws:s3:::photos/*"]
-        allow = {"Effect": "Allow", "Action": ["s3:*"], "Resource": resources}
-        (tmp_path / "policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": [allow]}))
-        mc("admin", "policy", "create", "old", "photos", str(tmp_path / "policy.json"))
+        mc("admin", "policy", "create", "old", "photos", policy(statement("Allow", "s3:*", "photos", "photos/*")))
         mc("admin", "policy", "attach", "old", "photos", "--user", "anna")
         mc("admin", "policy", "attach", "old", "readonly", "--user", "ben")
         mc("admin", "group", "add", "old", "staff", "cleo")
@@ -95,12 +82,8 @@ def test_minio_with_users_groups_and_settings(home: Cluster, tmp_path: pathlib.P
         mc("tag", "set", "old/logs", "a=b")
         mc("version", "enable", "old/logs")
         mc("ilm", "rule", "add", "old/logs", "--expire-days", "30")
-        mc("admin", "cluster", "iam", "export", "old")
-        mc("admin", "cluster", "bucket", "export", "old")
-        for packed in tmp_path.glob("*.zip"):
-            zipfile.ZipFile(packed).extractall(tmp_path / "export")
         store = ["--fill-from", minio.s3["endpoints"][0]]
-        found = home.ctl("import", "minio", str(tmp_path / "export"), *store, "--yes")
+        found = home.ctl("import", "minio", minio.export(), *store, "--yes")
         assert found == {"keys": 3, "buckets": 2, "left": [], "problems": []}
         anna, ben, cleo = (as_before(home, user, f"secret-of-{user}") for user in ("anna", "ben", "cleo"))
         assert anna.get_object(Bucket="photos", Key="a")["Body"].read() == b"photos"
@@ -114,5 +97,67 @@ def test_minio_with_users_groups_and_settings(home: Cluster, tmp_path: pathlib.P
         assert settings["lifecycle"]["Rule"][0]["Expiration"] == {"Days": 30}
         assert settings["tagging"]["TagSet"]["Tag"] == [{"Key": "a", "Value": "b"}]
         assert cleo.get_bucket_versioning(Bucket="logs")["Status"] == "Enabled"
+    finally:
+        minio.stop()
+
+
+def on_versions(s3: Any) -> set[str]:
+    results = {
+        "list versions": allows(s3.list_object_versions, Bucket="photos"),
+        "get version": allows(s3.get_object, Bucket="photos", Key="kid/a", VersionId="null"),
+        "delete version": allows(s3.delete_object, Bucket="photos", Key="kid/absent", VersionId="null"),
+    }
+    return {request for request, is_allowed in results.items() if is_allowed}
+
+
+def test_minio_and_hayloft_authorize_the_same_requests(home: Cluster, tmp_path: pathlib.Path) -> None:
+    objects = ("a", "kid/a", "kid/private/a")
+    everything = statement("Allow", "s3:*", "photos", "photos/*")
+    listing = statement("Allow", "s3:ListBucket", "photos", Condition={"StringLike": {"s3:prefix": ["kid/*"]}})
+    users = {
+        "kid": [statement("Allow", "s3:*", "photos/${aws:username}/*"), listing],
+        "folder": [statement("Allow", "s3:*", "photos/kid/*")],
+        "objects": [statement("Allow", "s3:*", "photos/*")],
+        "bucket": [statement("Allow", "s3:*", "photos")],
+        "wildcard": [statement("Allow", "s3:Get* s3:List*", "pho*")],
+        "versions": [statement("Allow", "s3:GetObjectVersion", "photos/*")],
+        "uploader": [statement("Allow", "s3:PutObject", "*/private/*")],
+        "denied": [everything, statement("Deny", "s3:*", "photos/kid/private/*")],
+        "unlisted": [everything, statement("Deny", "s3:ListBucket s3:DeleteObject", "photos/*")],
+        "plain": [statement("Allow", "s3:GetObject s3:DeleteObject s3:ListBucket", "photos", "photos/*")],
+        "by-version": [statement("Allow", "s3:DeleteObjectVersion s3:ListBucketVersions", "photos", "photos/*")],
+        "keeps": [everything, statement("Deny", "s3:DeleteObjectVersion s3:GetObjectVersion", "photos/*")],
+        "remote": [{**everything, "Condition": {"IpAddress": {"aws:SourceIp": ["192.0.2.0/24"]}}}],
+    }
+    services = {
+        "inherits": ("kid", None),
+        "wider": ("denied", statement("Allow", "s3:*", "*")),
+        "narrower": ("folder", statement("Allow", "s3:GetObject", "photos/kid/private/*")),
+        "of-root": ("minio-root", statement("Allow", "s3:GetObject", "*")),
+    }
+    minio = Minio(tmp_path / "minio")
+    try:
+        minio.client().create_bucket(Bucket="photos")
+        for name in objects:
+            minio.client().put_object(Bucket="photos", Key=name, Body=b"x")
+        for name, statements in users.items():
+            minio.mc("admin", "user", "add", "old", name, "long-secret")
+            minio.mc("admin", "policy", "create", "old", name, policy(*statements))
+            minio.mc("admin", "policy", "attach", "old", name, "--user", name)
+        for name, (parent, own) in services.items():
+            options = ["--access-key", name, "--secret-key", "long-secret", *(["--policy", policy(own)] if own else [])]
+            minio.mc("admin", "user", "svcacct", "add", "old", parent, *options)
+        command = ["import", "minio", minio.export(), "--root-user", "minio-root", "--fill-from", minio.s3["endpoints"][0]]
+        assert "not filled" not in str(home.ctl(*command)["left"])
+        home.ctl(*command, "--yes")
+        wait_until_filled(home, "photos")
+
+        def allowed(s3: dict[str, Any]) -> dict[str, set[str]]:
+            clients = {name: client({**s3, "access_key": name, "secret_key": "long-secret"}) for name in [*users, *services]}
+            return {name: allowed_requests(one, "photos", objects) | on_versions(one) for name, one in clients.items()}
+
+        here, there = allowed(home.s3), allowed(minio.s3)
+        assert {name: here[name] - there[name] for name in here if here[name] - there[name]} == {}, "gained"
+        assert {name: there[name] - here[name] for name in here if there[name] - here[name]} == {}, "lost"
     finally:
         minio.stop()

@@ -1,14 +1,18 @@
 //! `hayloft import`: keys with their secrets, rights, names, quotas and websites of another store.
 //!
 //! First everything is read and made into a list of steps; without `--yes` that list is all that happens.
+//! No key gets more access than it had: what cannot be expressed here is left out and listed.
 
 mod garage;
 mod minio;
+mod plan;
+mod preflight;
 mod steps;
 
 use super::report::Report;
 use crate::client::Client;
 use clap::Subcommand;
+use hayloft_common::env::Env;
 use std::path::PathBuf;
 use steps::How;
 
@@ -21,6 +25,9 @@ pub enum ImportCommand {
     Minio {
         /// The directory with `iam-assets` and the directories of the buckets
         dir: PathBuf,
+        /// Name of MinIO's root user (MINIO_ROOT_USER). Without it, the root user's access keys are left out
+        #[arg(long, value_name = "NAME")]
+        root_user: Option<String>,
         #[command(flatten)]
         how: How,
     },
@@ -29,7 +36,9 @@ pub enum ImportCommand {
 pub(super) async fn run(client: &Client, command: &ImportCommand) -> anyhow::Result<Report> {
     let (plan, how) = match command {
         ImportCommand::Garage(options) => (garage::plan(options).await?, &options.how),
-        ImportCommand::Minio { dir, how } => (minio::plan(dir)?, how),
+        ImportCommand::Minio { dir, root_user, how } => {
+            (minio::plan(dir, root_user.as_deref(), Env::real().wall_millis())?, how)
+        }
     };
-    steps::carry_out(client, &plan, how).await
+    steps::carry_out(client, plan, how).await
 }

@@ -1,12 +1,19 @@
 //! Garage, through its admin interface, version 2: it speaks as ours does.
 
-use super::steps::{Bucket, How, Key, Plan};
+use super::plan::{Bucket, Key, Plan, Reader};
+use super::steps::How;
 use crate::client::{Client, read};
 use clap::Args;
 use hayloft_common::config::{Secret, read_secret_file};
-use hayloft_proto::admin::{BucketPermissions, Endpoint, KeyInfo, KeyListItem, Quotas, WebsiteAccess};
+use hayloft_proto::admin::{BucketKey, Endpoint, KeyInfo, KeyListItem, Quotas, WebsiteAccess};
 use serde::Deserialize;
+use serde_json::json;
 use std::path::PathBuf;
+
+/// The longest bucket name that S3 allows.
+const MAX_NAME: usize = 63;
+/// Characters of a bucket's id that make its name unique.
+const ID_SUFFIX: usize = 12;
 
 /// Where it is.
 #[derive(Args, Debug)]
@@ -31,8 +38,9 @@ struct Listed {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Shown {
+    id: String,
     global_aliases: Vec<String>,
-    keys: Vec<hayloft_proto::admin::BucketKey>,
+    keys: Vec<BucketKey>,
     #[serde(default)]
     website_config: Option<hayloft_proto::admin::WebsiteConfig>,
     #[serde(default)]
@@ -52,7 +60,7 @@ pub(super) async fn plan(options: &Options) -> anyhow::Result<Plan> {
         let query = [("id", key.id.as_str()), ("showSecretKey", "true")];
         let mut json = garage.get(Endpoint::GetKeyInfo, &query).await?;
         // Of its buckets, which have other ids than ours, nothing is wanted.
-        json["buckets"] = serde_json::json!([]);
+        json["buckets"] = json!([]);
         let info: KeyInfo = read(Endpoint::GetKeyInfo, &json)?;
         match info.secret_access_key {
             Some(secret) => plan.keys.push(Key {
@@ -60,72 +68,128 @@ pub(super) async fn plan(options: &Options) -> anyhow::Result<Plan> {
                 secret,
                 name: info.name,
                 create_bucket: info.permissions.create_bucket,
+                expiration: info.expiration.or(key.expiration),
             }),
             None => plan.left.push(format!("key {}: its secret is not shown", key.id)),
         }
     }
     let buckets: Vec<Listed> = read(Endpoint::ListBuckets, &garage.get(Endpoint::ListBuckets, &[]).await?)?;
+    let mut all: Vec<Shown> = Vec::new();
     for Listed { id } in buckets {
-        let json = garage.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;
-        let shown: Shown = read(Endpoint::GetBucketInfo, &json)?;
-        add(&mut plan, &id, shown);
+        let mut json = garage.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;
+        json["id"] = id.into();
+        all.push(read(Endpoint::GetBucketInfo, &json)?);
+    }
+    for shown in &all {
+        add(&mut plan, shown, &all);
     }
     Ok(plan)
 }
 
-fn add(plan: &mut Plan, id: &str, shown: Shown) {
-    let local: Vec<(String, String)> = shown
-        .keys
-        .iter()
-        .flat_map(|key| key.bucket_local_aliases.iter().map(|name| (key.access_key_id.clone(), name.clone())))
-        .collect();
-    let mut names = shown.global_aliases;
-    if names.is_empty() {
-        // Ours need a name that all can use.
-        let Some((_, name)) = local.first() else {
-            plan.left.push(format!("bucket {id}: it has no name"));
-            return;
-        };
-        names.push(name.clone());
+impl Shown {
+    /// Key ids with the local names that they have for this bucket.
+    fn local_names(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.keys
+            .iter()
+            .flat_map(|key| key.bucket_local_aliases.iter().map(|name| (&key.access_key_id, name)))
     }
-    let website = shown.website_config.map(|site| WebsiteAccess {
-        enabled: true,
-        index_document: Some(site.index_document),
-        error_document: site.error_document,
-        routing_rules: site.routing_rules,
-    });
-    let is_any = |given: &BucketPermissions| given.read || given.write || given.owner;
-    let rights = shown.keys.into_iter().map(|key| (key.access_key_id, key.permissions));
-    plan.buckets.push(Bucket {
-        names,
+
+    /// The bucket's global name here. Local names are unique only per key, so one that another bucket also has gets
+    /// a suffix.
+    fn global_name(&self, all: &[Self]) -> Option<String> {
+        if let Some(name) = self.global_aliases.first() {
+            return Some(name.clone());
+        }
+        let (_, name) = self.local_names().next()?;
+        let is_shared = all.iter().filter(|other| other.id != self.id).any(|other| {
+            other.global_aliases.contains(name) || other.local_names().any(|(_, local)| local == name)
+        });
+        if !is_shared {
+            return Some(name.clone());
+        }
+        let stem: String = name.chars().take(MAX_NAME - ID_SUFFIX - 1).collect();
+        let suffix: String = self.id.chars().take(ID_SUFFIX).collect();
+        Some(format!("{}-{suffix}", stem.trim_end_matches('.')))
+    }
+
+    /// The name by which a key reaches this bucket in Garage. Its local name for another bucket hides a global one.
+    fn name_for<'a>(&'a self, key: &'a BucketKey, all: &[Self]) -> Option<&'a String> {
+        let is_visible = |name: &&String| {
+            !all.iter()
+                .flat_map(Self::local_names)
+                .any(|(id, local)| *id == key.access_key_id && local == *name)
+        };
+        key.bucket_local_aliases.first().or_else(|| self.global_aliases.iter().find(is_visible))
+    }
+}
+
+fn add(plan: &mut Plan, shown: &Shown, all: &[Shown]) {
+    let Some(name) = shown.global_name(all) else {
+        plan.left.push(format!("bucket {}: it has no name", shown.id));
+        return;
+    };
+    let mut bucket = Bucket {
+        name: name.clone(),
+        aliases: shown.global_aliases.iter().skip(1).cloned().collect(),
         quotas: shown.quotas,
-        website,
-        rights: rights.filter(|(_, given)| is_any(given)).collect(),
-        local,
+        website: shown.website_config.clone().map(|site| WebsiteAccess {
+            enabled: true,
+            index_document: Some(site.index_document),
+            error_document: site.error_document,
+            routing_rules: site.routing_rules,
+        }),
+        local: shown.local_names().map(|(id, name)| (id.clone(), name.clone())).collect(),
         ..Bucket::default()
-    });
+    };
+    for entry in &shown.keys {
+        let Some(key) = plan.keys.iter().find(|key| key.id == entry.access_key_id) else { continue };
+        let mut given = entry.permissions;
+        if let Some(there) = shown.name_for(entry, all).filter(|_| given.read) {
+            let rank = usize::from(given.write) + usize::from(given.owner);
+            bucket.readers.push(Reader { key: key.clone(), bucket: there.clone(), rank });
+        }
+        let mut leave = |why: String| plan.left.push(format!("key {}: bucket {name}: {why}", key.id));
+        if given.owner && !(given.read && given.write) {
+            given.owner = false;
+            leave("the owner right is left out: here it could grant itself read and write".to_owned());
+        }
+        // Garage has no ACLs. With them, a write-only key could grant itself read access to any object.
+        if given.write && !given.read {
+            let actions = ["s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
+            let denial =
+                json!({"Effect": "Deny", "Action": actions, "Resource": format!("arn:aws:s3:::{name}/*")});
+            if let Err(error) = bucket.add_statements(&key.id, vec![denial]) {
+                given.write = false;
+                leave(format!("the write right is left out, because ACLs cannot be denied: {error}"));
+            }
+        }
+        if given.read || given.write {
+            bucket.rights.insert(key.id.clone(), given);
+        }
+    }
+    plan.buckets.push(bucket);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn a_bucket_keeps_its_names_rights_and_website() {
-        let shown = json!({
-            "globalAliases": [], "websiteAccess": true, "websiteConfig": {"indexDocument": "i.html"},
+        let all = json!([{
+            "id": "ab", "globalAliases": [], "websiteAccess": true, "websiteConfig": {"indexDocument": "i.html"},
             "keys": [{"accessKeyId": "GK1", "name": "a", "permissions": {"read": true, "write": false, "owner": false},
                       "bucketLocalAliases": ["mine"]}],
             "quotas": {"maxSize": 5, "maxObjects": null}, "objects": 1,
-        });
-        let mut plan = Plan::default();
-        add(&mut plan, "ab", serde_json::from_value(shown).unwrap());
+        }, {"id": "cd", "globalAliases": [], "keys": []}]);
+        let all: Vec<Shown> = serde_json::from_value(all).unwrap();
+        let mut plan = Plan { keys: vec![Key { id: "GK1".into(), ..Key::default() }], ..Plan::default() };
+        add(&mut plan, &all[0], &all);
         let bucket = &plan.buckets[0];
-        assert_eq!(bucket.names, ["mine"]);
+        assert_eq!(bucket.name, "mine");
         assert!(bucket.rights["GK1"].read && bucket.website.as_ref().unwrap().enabled);
         assert_eq!(bucket.quotas.max_size, Some(5));
-        add(&mut plan, "cd", serde_json::from_value(json!({"globalAliases": [], "keys": []})).unwrap());
+        add(&mut plan, &all[1], &all);
         assert_eq!(plan.left, ["bucket cd: it has no name"]);
     }
 }

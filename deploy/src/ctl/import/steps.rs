@@ -1,5 +1,7 @@
-//! What is to be taken over, whatever it comes from; and doing it. What is there already stays as it is, so it can be repeated.
+//! Shows a plan and carries it out. An import removes no key, right or bucket, so it can be repeated.
 
+use super::plan::{Bucket, EVERYBODY, Key, Plan};
+use super::preflight::{self, NO_READER, Target};
 use crate::client::{Client, ClientError, read};
 use crate::ctl::origin;
 use crate::ctl::report::{Report, rights};
@@ -7,10 +9,11 @@ use crate::ctl::table::shown;
 use clap::Args;
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
-    Alias, BucketAlias, BucketInfo, BucketKeyPermissions, BucketPermissions, CreateBucket, Endpoint,
-    ImportKey, KeyPermissions, KeySettings, OtherStore, Quotas, UpdateBucket, WebsiteAccess,
+    Alias, BucketAlias, BucketInfo, BucketKeyPermissions, CreateBucket, Endpoint, ImportKey, KeyPermissions,
+    KeySettings, OtherStore, Quotas, UpdateBucket,
 };
 use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -23,77 +26,50 @@ pub struct How {
     /// Region of the old store
     #[arg(long, default_value = "us-east-1")]
     pub(super) region: String,
+    /// Also import into buckets that already have other objects or keys here. Both sides' keys then share them
+    #[arg(long)]
+    pub(super) into_existing: bool,
     /// Do it
     #[arg(long)]
     pub(super) yes: bool,
 }
 
-/// An access key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Key {
-    pub(super) id: String,
-    pub(super) secret: String,
-    pub(super) name: String,
-    pub(super) create_bucket: bool,
-}
+/// The buckets to fill, by name. In a dry run, each has the id of the key that could list it.
+type Fills = BTreeMap<String, Option<String>>;
 
-/// A bucket, with who may do what.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Bucket {
-    /// The first is what it is called.
-    pub(super) names: Vec<String>,
-    pub(super) quotas: Quotas,
-    pub(super) website: Option<WebsiteAccess>,
-    /// By their names in the admin interface.
-    pub(super) settings: BTreeMap<String, Value>,
-    /// By the ids of keys.
-    pub(super) rights: BTreeMap<String, BucketPermissions>,
-    /// Names that only one key sees: the key's id, and the name.
-    pub(super) local: Vec<(String, String)>,
-}
-
-/// Everything that is to be taken over, and what can't be.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Plan {
-    pub(super) keys: Vec<Key>,
-    pub(super) buckets: Vec<Bucket>,
-    pub(super) left: Vec<String>,
-}
-
-impl Plan {
-    fn lines(&self, how: &How) -> String {
-        let mut text = String::new();
-        for Key { id, name, create_bucket, .. } in &self.keys {
-            let more = if *create_bucket { ", may make buckets" } else { "" };
-            let _ = writeln!(text, "key     {} ({}){more}", shown(id), shown(name));
-        }
-        for bucket in &self.buckets {
-            let names: Vec<_> = bucket.names.iter().map(|name| shown(name)).collect();
-            let _ = write!(text, "bucket  {}", names.join(", "));
-            for (key, given) in &bucket.rights {
-                let _ = write!(text, "; {} {}", shown(key), rights(*given));
-            }
-            let is_more = [
-                (bucket.website.as_ref().is_some_and(|site| site.enabled), "website"),
-                (bucket.quotas != Quotas::default(), "quota"),
-                (how.fill_from.is_some(), "filled from the old store"),
-            ];
-            for (_, what) in is_more.iter().filter(|(is, _)| *is) {
-                let _ = write!(text, "; {what}");
-            }
-            for name in bucket.settings.keys() {
-                let _ = write!(text, "; {name}");
-            }
-            text.push('\n');
-        }
-        if !self.left.is_empty() {
-            text += "\nCan't be taken over:\n";
-            for why in &self.left {
-                let _ = writeln!(text, "- {}", shown(why));
-            }
-        }
-        text
+fn describe(plan: &Plan, fills: &Fills) -> String {
+    let mut text = String::new();
+    for Key { id, name, create_bucket, expiration, .. } in &plan.keys {
+        let more = if *create_bucket { ", may make buckets" } else { "" };
+        let expires = expiration.as_ref().map(|at| format!(", expires {}", shown(at))).unwrap_or_default();
+        let _ = writeln!(text, "key     {} ({}){more}{expires}", shown(id), shown(name));
     }
+    for bucket in &plan.buckets {
+        let names: Vec<&str> =
+            std::iter::once(&bucket.name).chain(&bucket.aliases).map(String::as_str).collect();
+        let mut parts = vec![names.join(", ")];
+        parts.extend(bucket.rights.iter().map(|(key, given)| format!("{key} {}", rights(*given))));
+        parts.extend(bucket.statements.keys().map(|key| match key.as_str() {
+            EVERYBODY => "anonymous access by policy".to_owned(),
+            key => format!("{key} by policy"),
+        }));
+        parts.extend(bucket.local.iter().map(|(key, name)| format!("{key} calls it {name}")));
+        parts.extend(bucket.website.as_ref().filter(|site| site.enabled).map(|_| "website".to_owned()));
+        parts.extend((bucket.quotas != Quotas::default()).then(|| "quota".to_owned()));
+        parts.extend(fills.get(&bucket.name).map(|key| match key {
+            Some(key) => format!("filled from the old store with the key {key}"),
+            None => "filled from the old store".to_owned(),
+        }));
+        parts.extend(bucket.settings.keys().cloned());
+        let _ = writeln!(text, "bucket  {}", shown(&parts.join("; ")));
+    }
+    if !plan.left.is_empty() {
+        text += "\nCan't be taken over:\n";
+        for why in &plan.left {
+            let _ = writeln!(text, "- {}", shown(why));
+        }
+    }
+    text
 }
 
 /// Whether something was done, or was there already.
@@ -105,30 +81,74 @@ fn new(done: Result<Value, ClientError>) -> Result<bool, ClientError> {
     }
 }
 
-pub(super) async fn carry_out(client: &Client, plan: &Plan, how: &How) -> anyhow::Result<Report> {
-    let mut text = plan.lines(how);
+fn not_filled(bucket: &str, why: &str) -> String {
+    format!("bucket {bucket} is not filled: {why}; see `hayloft bucket origin set`")
+}
+
+/// Leaves out the buckets whose names are taken, and decides which of the others are filled.
+async fn check_buckets(
+    client: &Client,
+    plan: &mut Plan,
+    how: &How,
+    problems: &mut Vec<String>,
+) -> anyhow::Result<Fills> {
+    let mut fills = Fills::new();
+    for mut bucket in std::mem::take(&mut plan.buckets) {
+        let (name, target) = (bucket.name.clone(), preflight::target(client, &bucket, &plan.keys).await?);
+        if target == Target::Unrelated && !how.into_existing {
+            let why = format!(
+                "bucket {name}: a bucket with this name has other objects or keys here; rename it, or pass --into-existing"
+            );
+            problems.push(why.clone());
+            plan.left.push(why);
+            continue;
+        }
+        // A fill stops when its key expires.
+        bucket.readers.sort_by_key(|reader| (reader.key.expiration.is_some(), Reverse(reader.rank)));
+        match &how.fill_from {
+            None => {}
+            Some(_) if target == Target::Filling => {}
+            Some(_) if target == Target::InUse && !how.into_existing => {
+                plan.left
+                    .push(not_filled(&name, "it is in use here, and a fill could restore deleted objects"));
+            }
+            Some(_) if how.yes => drop(fills.insert(name, None)),
+            Some(endpoint) => match preflight::probe(&bucket, endpoint, &how.region).await {
+                Ok(reader) => drop(fills.insert(name, Some(reader.key.id.clone()))),
+                Err(why) => plan.left.push(not_filled(&name, &why)),
+            },
+        }
+        plan.buckets.push(bucket);
+    }
+    Ok(fills)
+}
+
+pub(super) async fn carry_out(client: &Client, mut plan: Plan, how: &How) -> anyhow::Result<Report> {
+    let mut problems = Vec::new();
+    preflight::check_keys(client, &mut plan).await?;
+    let mut fills = check_buckets(client, &mut plan, how, &mut problems).await?;
     let mut json = json!({"keys": plan.keys.len(), "buckets": plan.buckets.len(), "left": plan.left});
     if !how.yes {
-        text += "\nNothing is done yet: repeat the command with --yes to do it.\n";
+        let text =
+            describe(&plan, &fills) + "\nNothing is done yet: repeat the command with --yes to do it.\n";
         return Ok(Report::new(json, text));
     }
-    let (mut keys, mut buckets, mut problems) = (0, 0, Vec::new());
-    for Key { id, secret, name, create_bucket } in &plan.keys {
-        let body = ImportKey {
-            access_key_id: id.clone(),
-            secret_access_key: secret.clone(),
-            name: Some(name.clone()),
-        };
-        keys += usize::from(new(client.post(Endpoint::ImportKey, &[], &body).await)?);
-        if *create_bucket {
-            let allow = Some(KeyPermissions { create_bucket: true });
-            let body = KeySettings { allow, ..KeySettings::default() };
-            client.post(Endpoint::UpdateKey, &[("id", id)], &body).await?;
-        }
+    let (mut keys, mut buckets) = (0, 0);
+    for key in &plan.keys {
+        keys += usize::from(import_key(client, key).await?);
     }
     for bucket in &plan.buckets {
-        buckets += usize::from(take_over(client, bucket, plan, how, &mut problems).await?);
+        let body = CreateBucket { global_alias: Some(bucket.name.clone()), local_alias: None };
+        buckets += usize::from(new(client.post(Endpoint::CreateBucket, &[], &body).await)?);
+        let id = configure(client, bucket, &mut problems).await?;
+        if let Some(endpoint) = how.fill_from.as_ref().filter(|_| fills.contains_key(&bucket.name))
+            && let Err(why) = fill(client, id, bucket, endpoint, &how.region).await
+        {
+            fills.remove(&bucket.name);
+            problems.push(not_filled(&bucket.name, &why));
+        }
     }
+    let mut text = describe(&plan, &fills);
     let _ = writeln!(text, "\nTaken over: {keys} keys and {buckets} buckets that were not here yet.");
     let refusal = (!problems.is_empty()).then(|| {
         let problems: Vec<String> = problems.iter().map(|problem| shown(problem).to_string()).collect();
@@ -138,26 +158,59 @@ pub(super) async fn carry_out(client: &Client, plan: &Plan, how: &How) -> anyhow
     Ok(Report { refusal, ..Report::new(json, text) })
 }
 
-async fn take_over(
-    client: &Client,
-    bucket: &Bucket,
-    plan: &Plan,
-    how: &How,
-    problems: &mut Vec<String>,
-) -> anyhow::Result<bool> {
-    let Some(name) = bucket.names.first() else { return Ok(false) };
-    let body = CreateBucket { global_alias: Some(name.clone()), local_alias: None };
-    let is_new = new(client.post(Endpoint::CreateBucket, &[], &body).await)?;
-    let json = client.get(Endpoint::GetBucketInfo, &[("globalAlias", name)]).await?;
-    let info: BucketInfo = read(Endpoint::GetBucketInfo, &json)?;
-    let id = info.id.to_string();
-    let more = bucket.names.iter().skip(1).map(|name| Alias::Global { global_alias: name.clone() });
-    let local = bucket
-        .local
-        .iter()
-        .map(|(key, name)| Alias::Local { access_key_id: key.clone(), local_alias: name.clone() });
-    for alias in more.chain(local) {
-        new(client.post(Endpoint::AddBucketAlias, &[], &BucketAlias { bucket_id: info.id, alias }).await)?;
+/// Returns whether the key is new. It has its expiry before it gets any right.
+async fn import_key(client: &Client, key: &Key) -> Result<bool, ClientError> {
+    let body = ImportKey {
+        access_key_id: key.id.clone(),
+        secret_access_key: key.secret.clone(),
+        name: Some(key.name.clone()),
+    };
+    let is_new = new(client.post(Endpoint::ImportKey, &[], &body).await)?;
+    if key.create_bucket || key.expiration.is_some() {
+        let allow = key.create_bucket.then_some(KeyPermissions { create_bucket: true });
+        let body = KeySettings { allow, expiration: key.expiration.clone(), ..KeySettings::default() };
+        client.post(Endpoint::UpdateKey, &[("id", &key.id)], &body).await?;
+    }
+    Ok(is_new)
+}
+
+async fn bucket_info(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
+    read(Endpoint::GetBucketInfo, &client.get(Endpoint::GetBucketInfo, &[("globalAlias", name)]).await?)
+}
+
+async fn set(client: &Client, bucket: BucketId, setting: &str, value: Value) -> Result<Value, ClientError> {
+    let update = UpdateBucket { settings: [(setting.to_owned(), value)].into(), ..UpdateBucket::default() };
+    client.post(Endpoint::UpdateBucket, &[("id", &bucket.to_string())], &update).await
+}
+
+async fn configure(client: &Client, bucket: &Bucket, problems: &mut Vec<String>) -> anyhow::Result<BucketId> {
+    let name = &bucket.name;
+    let info = bucket_info(client, name).await?;
+    add_aliases(client, bucket, &info, problems).await?;
+    let update = UpdateBucket {
+        quotas: (bucket.quotas != Quotas::default()).then_some(bucket.quotas),
+        website_access: bucket.website.clone(),
+        ..UpdateBucket::default()
+    };
+    if update != UpdateBucket::default() {
+        client.post(Endpoint::UpdateBucket, &[("id", &info.id.to_string())], &update).await?;
+    }
+    // Object lock needs versioning.
+    let (first, others): (Vec<_>, Vec<_>) =
+        bucket.settings.iter().partition(|(name, _)| *name == "versioning");
+    for (setting, value) in first.into_iter().chain(others) {
+        if let Err(error) = set(client, info.id, setting, value.clone()).await {
+            problems.push(format!("bucket {name}: {setting}: {error}"));
+        }
+    }
+    // The policy may limit a right, so it comes first.
+    if !bucket.statements.is_empty() {
+        let policy = bucket.policy(preflight::policy_statements(&bucket_info(client, name).await?)?);
+        if let Err(error) = set(client, info.id, "policy", json!({"Bucket": name, "Policy": policy})).await {
+            problems
+                .push(format!("bucket {name}: no access was granted, because its policy failed: {error}"));
+            return Ok(info.id);
+        }
     }
     for (key, permissions) in &bucket.rights {
         let body = BucketKeyPermissions {
@@ -167,55 +220,51 @@ async fn take_over(
         };
         client.post(Endpoint::AllowBucketKey, &[], &body).await?;
     }
-    let update = UpdateBucket {
-        quotas: (bucket.quotas != Quotas::default()).then_some(bucket.quotas),
-        website_access: bucket.website.clone(),
-        ..UpdateBucket::default()
-    };
-    if update != UpdateBucket::default() {
-        client.post(Endpoint::UpdateBucket, &[("id", &id)], &update).await?;
-    }
-    // A lock needs versions.
-    let (first, others): (Vec<_>, Vec<_>) =
-        bucket.settings.iter().partition(|(name, _)| *name == "versioning");
-    for (setting, value) in first.into_iter().chain(others) {
-        let settings = [(setting.clone(), value.clone())].into();
-        let update = UpdateBucket { settings, ..UpdateBucket::default() };
-        if let Err(error) = client.post(Endpoint::UpdateBucket, &[("id", &id)], &update).await {
-            problems.push(format!("bucket {name}: {setting}: {error}"));
-        }
-    }
-    if let Some(endpoint) = &how.fill_from {
-        let store = |key: &Key| OtherStore {
-            endpoint: endpoint.clone(),
-            region: how.region.clone(),
-            bucket: name.clone(),
-            access_key_id: key.id.clone(),
-            secret_access_key: key.secret.clone(),
-        };
-        if let Err(why) = fill(client, info.id, readers(bucket, plan).into_iter().map(store)).await {
-            problems.push(format!("bucket {name} is not filled: {why}; see `hayloft bucket origin set`"));
-        }
-    }
-    Ok(is_new)
+    Ok(info.id)
 }
 
-/// The keys that may read a bucket, first those that may do more: a right to read may not be one to list in another store.
-fn readers<'a>(bucket: &Bucket, plan: &'a Plan) -> Vec<&'a Key> {
-    let mut readers: Vec<_> = bucket.rights.iter().filter(|(_, given)| given.read).collect();
-    readers.sort_by_key(|(_, given)| std::cmp::Reverse((given.owner, given.write)));
-    readers.into_iter().filter_map(|(id, _)| plan.keys.iter().find(|key| key.id == *id)).collect()
+async fn add_aliases(
+    client: &Client,
+    bucket: &Bucket,
+    info: &BucketInfo,
+    problems: &mut Vec<String>,
+) -> Result<(), ClientError> {
+    let mut missing = Vec::new();
+    for name in bucket.aliases.iter().filter(|name| !info.global_aliases.contains(name)) {
+        missing.push((name, Alias::Global { global_alias: name.clone() }));
+    }
+    for (id, name) in &bucket.local {
+        if !info.keys.iter().any(|key| key.access_key_id == *id && key.bucket_local_aliases.contains(name)) {
+            missing.push((name, Alias::Local { access_key_id: id.clone(), local_alias: name.clone() }));
+        }
+    }
+    for (name, alias) in missing {
+        if !new(client.post(Endpoint::AddBucketAlias, &[], &BucketAlias { bucket_id: info.id, alias }).await)?
+        {
+            problems.push(format!("bucket {}: its alias {name} names another bucket here", bucket.name));
+        }
+    }
+    Ok(())
 }
 
-/// Fills a bucket with the first of these keys that can.
+/// Sets the bucket's origin, with the first reader that the old store accepts.
 async fn fill(
     client: &Client,
-    bucket: BucketId,
-    stores: impl Iterator<Item = OtherStore>,
+    id: BucketId,
+    bucket: &Bucket,
+    endpoint: &str,
+    region: &str,
 ) -> Result<(), String> {
-    let mut why = "no key may read it there".to_owned();
-    for store in stores {
-        match origin::fill(client, bucket, store).await {
+    let mut why = NO_READER.to_owned();
+    for reader in &bucket.readers {
+        let store = OtherStore {
+            endpoint: endpoint.to_owned(),
+            region: region.to_owned(),
+            bucket: reader.bucket.clone(),
+            access_key_id: reader.key.id.clone(),
+            secret_access_key: reader.key.secret.clone(),
+        };
+        match origin::fill(client, id, store).await {
             Ok(_) => return Ok(()),
             Err(error) => why = format!("{error:#}"),
         }

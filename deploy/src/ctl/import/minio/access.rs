@@ -1,0 +1,247 @@
+//! Translates a key's rules into rights and policy statements for one bucket.
+//!
+//! Each action is translated by itself. A right (read, write, owner) is granted only if the key had every action in it,
+//! on the whole bucket and without conditions. The rest becomes statements. A Deny therefore never restricts a right, so
+//! deleting the bucket policy takes access away and never adds any.
+
+use super::actions::{ACTIONS, Action, Right};
+use super::glob::{self, Overlap};
+use super::policy::{ARN, Conditions, Rule, condition_json};
+use hayloft_common::policy::{Effect, Level};
+use hayloft_proto::admin::BucketPermissions;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The bucket policy holds the limits of keys here, so a limited key must not be able to change it.
+const POLICY_CHANGES: [&str; 2] = ["s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
+
+/// Where and when a rule applies to an action.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Scope {
+    /// A pattern for object keys; `*` for an action on the bucket.
+    objects: String,
+    conditions: Conditions,
+}
+
+impl Scope {
+    fn covers(&self, other: &Self) -> bool {
+        glob::covers(&self.objects, &other.objects)
+            && (self.conditions.is_empty() || self.conditions == other.conditions)
+    }
+
+    fn is_everything(&self) -> bool {
+        glob::is_everything(&self.objects) && self.conditions.is_empty()
+    }
+}
+
+/// What a key may do with one action.
+struct Decision {
+    action: &'static Action,
+    allowed: BTreeSet<Scope>,
+    denied: BTreeSet<Scope>,
+}
+
+impl Decision {
+    fn is_unrestricted(&self) -> bool {
+        self.denied.is_empty() && self.allowed.iter().any(Scope::is_everything)
+    }
+}
+
+/// What a key may do in one bucket.
+pub(super) struct Access {
+    pub(super) rights: BucketPermissions,
+    /// Statements without a principal.
+    pub(super) statements: Vec<Value>,
+    /// The actions that are allowed on the whole bucket without conditions.
+    pub(super) unrestricted: Vec<&'static str>,
+}
+
+/// The rules of a key. A request must be allowed by every layer: the user's policies, and a service account's own.
+pub(super) struct Layers(pub(super) Vec<Vec<Rule>>);
+
+impl Layers {
+    /// Whether the key has full access to any bucket, whatever its name. The creator of a bucket owns it here.
+    pub(super) fn has_full_access(&self) -> bool {
+        let is_global = |rule: &Rule| {
+            rule.conditions.is_empty()
+                && rule.not_resources.is_empty()
+                && rule.resources.iter().any(|pattern| glob::is_everything(pattern) || pattern == "*/*")
+        };
+        ACTIONS.iter().map(|action| action.name).chain(["s3:CreateBucket"]).all(|action| {
+            self.0.iter().all(|layer| {
+                let mut rules = layer.iter().filter(|rule| rule.names(action));
+                rules.clone().any(is_global) && rules.all(|rule| rule.effect == Effect::Allow)
+            })
+        })
+    }
+
+    /// Whether the key might create a bucket other than the existing ones.
+    pub(super) fn could_create_bucket(&self, exists: impl Fn(&str) -> bool) -> bool {
+        let is_new = |pattern: &String| !exists(pattern.split('/').next().unwrap_or_default());
+        let allows = |rule: &Rule| {
+            rule.effect == Effect::Allow && rule.names("s3:CreateBucket") && rule.resources.iter().any(is_new)
+        };
+        self.0.iter().all(|layer| layer.iter().any(allows))
+    }
+
+    /// The access of a key. `notes` receives what could not be kept.
+    pub(super) fn access(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Access {
+        let mut decisions = self.decisions(bucket, notes);
+        let unrestricted =
+            decisions.iter().filter(|one| one.is_unrestricted()).map(|one| one.action.name).collect();
+        let has =
+            |right| decisions.iter().filter(|one| one.action.right == right).all(Decision::is_unrestricted);
+        // The write right includes ACLs, with which a key could publish objects. In MinIO only an owner can.
+        let is_owner = has(Right::Read) && has(Right::Write) && has(Right::Owner);
+        let rights = BucketPermissions { read: has(Right::Read), write: is_owner, owner: is_owner };
+        decisions.retain(|one| !(is_owner || (rights.read && one.action.right == Right::Read)));
+        Access { rights, statements: statements(bucket, &decisions, notes), unrestricted }
+    }
+
+    /// The statements for anonymous callers, who have no rights.
+    pub(super) fn public_statements(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Vec<Value> {
+        let mut statements = statements(bucket, &self.decisions(bucket, notes), notes);
+        // Here `*` includes signed requests. The Allow must be limited with the Deny, or a key would escape the latter.
+        if statements.iter().any(|statement| statement["Effect"] == "Deny") {
+            for statement in &mut statements {
+                statement["Condition"]["StringEquals"]["aws:PrincipalType"] = json!("Anonymous");
+            }
+        }
+        statements
+    }
+
+    fn decisions(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Vec<Decision> {
+        ACTIONS.iter().map(|action| self.decide(bucket, action, notes)).collect()
+    }
+
+    fn decide(&self, bucket: &str, action: &'static Action, notes: &mut BTreeSet<String>) -> Decision {
+        let mut allowed: Option<BTreeSet<Scope>> = None;
+        let mut denied = BTreeSet::new();
+        for layer in &self.0 {
+            let mut own = BTreeSet::new();
+            for rule in layer {
+                // MinIO lists versions for a key that has either action.
+                let is_named = rule.names(action.checked_as)
+                    || ((rule.effect == Effect::Deny || action.level == Level::Bucket)
+                        && rule.names(action.name));
+                if is_named {
+                    let into = if rule.effect == Effect::Allow { &mut own } else { &mut denied };
+                    into.extend(scopes(rule, bucket, action.level, notes));
+                }
+            }
+            allowed = Some(match allowed {
+                None => own,
+                Some(earlier) => intersection(&earlier, &own, notes),
+            });
+        }
+        let mut allowed = allowed.unwrap_or_default();
+        allowed.retain(|scope| !denied.iter().any(|denial| denial.covers(scope)));
+        denied.retain(|denial| {
+            allowed.iter().any(|scope| glob::overlap(&scope.objects, &denial.objects) != Overlap::Empty)
+        });
+        Decision { action, allowed, denied }
+    }
+}
+
+/// The patterns for object keys that resources match in a bucket.
+fn within<'a>(resources: &'a [String], bucket: &str, level: Level) -> BTreeSet<&'a str> {
+    let folder = format!("{bucket}/");
+    let found: BTreeSet<&str> = match level {
+        // MinIO matches an action on a bucket against `bucket/`, so `bucket/*` covers it too.
+        Level::Bucket => {
+            let is_match = |pattern: &&String| *pattern == bucket || glob::matches(pattern, &folder);
+            resources.iter().filter(is_match).map(|_| "*").collect()
+        }
+        Level::Object => {
+            let all = resources.iter().flat_map(|pattern| glob::remainders(pattern, &folder));
+            all.filter(|rest| !rest.is_empty()).collect()
+        }
+    };
+    if found.iter().any(|pattern| glob::is_everything(pattern)) { BTreeSet::from(["*"]) } else { found }
+}
+
+fn scopes(rule: &Rule, bucket: &str, level: Level, notes: &mut BTreeSet<String>) -> Vec<Scope> {
+    let (included, excluded) =
+        (within(&rule.resources, bucket, level), within(&rule.not_resources, bucket, level));
+    if included.is_empty() || excluded.contains("*") {
+        return Vec::new();
+    }
+    if !excluded.is_empty() {
+        if rule.effect == Effect::Allow {
+            notes.insert("an Allow with NotResource for part of the bucket is left out".to_owned());
+            return Vec::new();
+        }
+        notes.insert("a Deny with NotResource for part of the bucket applies to all of it".to_owned());
+    }
+    let scope = |objects: &str| Scope { objects: objects.to_owned(), conditions: rule.conditions.clone() };
+    included.into_iter().map(scope).collect()
+}
+
+fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, notes: &mut BTreeSet<String>) -> BTreeSet<Scope> {
+    let mut both = BTreeSet::new();
+    for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {
+        match (glob::overlap(&a.objects, &b.objects), conjunction(&a.conditions, &b.conditions)) {
+            (Overlap::Empty, _) => {}
+            (Overlap::Pattern(objects), Some(conditions)) => {
+                both.insert(Scope { objects: objects.to_owned(), conditions });
+            }
+            _ => {
+                notes.insert(format!(
+                    "access to `{}` is left out: no statement can combine it with the parent's limits on `{}`",
+                    b.objects, a.objects
+                ));
+            }
+        }
+    }
+    both
+}
+
+/// Conditions that hold when both hold, if one statement can express them.
+fn conjunction(a: &Conditions, b: &Conditions) -> Option<Conditions> {
+    let mut both = a.clone();
+    for (test, values) in b {
+        let is_within = |inner: &BTreeSet<String>, outer: &BTreeSet<String>| match test.0.as_str() {
+            "StringLike" => inner.iter().all(|inner| outer.iter().any(|outer| glob::covers(outer, inner))),
+            "StringEquals" | "IpAddress" => inner.is_subset(outer),
+            _ => inner == outer,
+        };
+        match a.get(test) {
+            Some(other) if is_within(other, values) => {}
+            Some(other) if !is_within(values, other) => return None,
+            _ => drop(both.insert(test.clone(), values.clone())),
+        }
+    }
+    Some(both)
+}
+
+/// One statement for all actions with the same effect, resources and conditions.
+fn statements(bucket: &str, decisions: &[Decision], notes: &mut BTreeSet<String>) -> Vec<Value> {
+    let mut grouped: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for Decision { action, allowed, denied } in decisions.iter().filter(|one| !one.allowed.is_empty()) {
+        if POLICY_CHANGES.contains(&action.name) {
+            notes.insert("changing the bucket policy is left out: the policy holds these limits".to_owned());
+            continue;
+        }
+        for (effect, scopes) in [("Allow", allowed), ("Deny", denied)] {
+            let mut resources: BTreeMap<&Conditions, Vec<String>> = BTreeMap::new();
+            for Scope { objects, conditions } in scopes {
+                resources.entry(conditions).or_default().push(match action.level {
+                    Level::Bucket => format!("{ARN}{bucket}"),
+                    Level::Object => format!("{ARN}{bucket}/{objects}"),
+                });
+            }
+            for (conditions, resources) in resources {
+                grouped.entry((effect, resources, conditions)).or_default().push(action.name);
+            }
+        }
+    }
+    let mut statements = Vec::new();
+    for ((effect, resources, conditions), actions) in grouped {
+        let mut statement = json!({"Effect": effect, "Action": actions, "Resource": resources});
+        if !conditions.is_empty() {
+            statement["Condition"] = condition_json(conditions);
+        }
+        statements.push(statement);
+    }
+    statements
+}

@@ -1,0 +1,358 @@
+//! MinIO and its forks, from their exported settings.
+//!
+//! MinIO attaches policies to users and groups; Hayloft attaches rights and policies to buckets. So each key's policies
+//! are translated once for each exported bucket.
+
+mod access;
+mod actions;
+mod glob;
+mod policy;
+
+use super::plan::{Bucket, EVERYBODY, Key, Plan, Reader};
+use access::Layers;
+use anyhow::Context as _;
+use hayloft_proto::admin::Quotas;
+use policy::{Rule, Subject, Unreadable};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// Policies that every MinIO has.
+const CANNED: [(&str, &[&str]); 4] = [
+    ("readonly", &["s3:GetBucketLocation", "s3:GetObject"]),
+    ("readwrite", &["s3:*"]),
+    ("writeonly", &["s3:PutObject"]),
+    ("consoleAdmin", &["s3:*"]),
+];
+
+/// Files with settings that are S3's own.
+const SETTINGS: [(&str, &str); 4] = [
+    ("versioning.xml", "versioning"),
+    ("object-lock.xml", "object-lock"),
+    ("lifecycle.xml", "lifecycle"),
+    ("tagging.xml", "tagging"),
+];
+/// What there is nothing for here: files, an element that says that it is in use, and what it is.
+const LEFT: [(&str, &str, &str); 3] = [
+    ("notification.xml", "Configuration><", "notifications"),
+    ("replication.xml", "<Rule>", "replication to other stores"),
+    ("bucket-encryption.xml", "aws:kms", "encryption with keys"),
+];
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct User {
+    #[serde(default)]
+    secret_key: String,
+    #[serde(default)]
+    status: String,
+}
+
+/// A key that acts for a user.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Service {
+    parent: String,
+    secret_key: String,
+    #[serde(default)]
+    session_policy: Option<Value>,
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    status: String,
+    #[serde(default)]
+    expiration: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Mapped {
+    policy: String,
+}
+
+#[derive(Deserialize)]
+struct Group {
+    #[serde(default)]
+    members: Option<Vec<String>>,
+    #[serde(default)]
+    status: String,
+}
+
+#[derive(Deserialize)]
+struct Quota {
+    #[serde(default)]
+    quota: u64,
+    #[serde(default)]
+    size: u64,
+}
+
+/// The text of a file of the export, if it is there.
+fn read_text(path: &Path) -> anyhow::Result<Option<String>> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text.trim_start_matches('\u{feff}').to_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// A JSON file of the export; an empty one if it is not there.
+fn read<T: DeserializeOwned + Default>(path: &Path) -> anyhow::Result<T> {
+    let Some(text) = read_text(path)? else { return Ok(T::default()) };
+    let value: Option<T> = serde_json::from_str(&text)
+        .with_context(|| format!("{} is not what MinIO exports", path.display()))?;
+    Ok(value.unwrap_or_default())
+}
+
+/// Why a key is not imported.
+#[derive(Debug, thiserror::Error)]
+enum Skipped {
+    #[error("its status is `{0}`, not enabled")]
+    Disabled(String),
+    #[error("it expired at {0}")]
+    Expired(String),
+    #[error("its expiration `{0}` is not a date")]
+    Expiration(String),
+    #[error("its parent {0} is not enabled")]
+    ParentDisabled(String),
+    #[error(
+        "its parent {0} is not an exported user: it signs in by LDAP or OpenID, or it is the root user (then pass --root-user)"
+    )]
+    ParentUnknown(String),
+    #[error("its policy {0} cannot be read and might deny access: {1}")]
+    Policy(String, Unreadable),
+}
+
+/// Any status but the two that MinIO writes for an active entry counts as disabled.
+fn is_enabled(status: &str) -> bool {
+    ["enabled", "on"].iter().any(|active| status.trim().eq_ignore_ascii_case(active))
+}
+
+/// The users' policies, from `iam-assets`.
+struct Iam {
+    users: BTreeMap<String, User>,
+    groups: BTreeMap<String, Group>,
+    user_mappings: BTreeMap<String, Mapped>,
+    group_mappings: BTreeMap<String, Mapped>,
+    policies: BTreeMap<String, Value>,
+}
+
+impl Iam {
+    /// The rules of a user and of the user's enabled groups.
+    fn rules(&self, user: &str, notes: &mut BTreeSet<String>) -> Result<Vec<Rule>, Skipped> {
+        let mut mapped: Vec<&Mapped> = self.user_mappings.get(user).into_iter().collect();
+        for (name, group) in &self.groups {
+            if !group.members.iter().flatten().any(|member| member == user) {
+                continue;
+            }
+            if is_enabled(&group.status) {
+                mapped.extend(self.group_mappings.get(name));
+            } else {
+                notes.insert(format!("the policies of group {name} are left out: it is not enabled"));
+            }
+        }
+        let names = mapped.iter().flat_map(|mapped| mapped.policy.split(',')).map(str::trim);
+        let mut rules = Vec::new();
+        for name in names.filter(|name| !name.is_empty()) {
+            let canned = CANNED.iter().find(|(canned, _)| *canned == name).map(|(_, actions)| {
+                json!({"Statement": [{"Effect": "Allow", "Action": actions, "Resource": ["arn:aws:s3:::*"]}]})
+            });
+            let Some(document) = self.policies.get(name).or(canned.as_ref()) else {
+                // MinIO, too, ignores a mapping to a deleted policy.
+                notes.insert(format!("policy {name} is not in the export"));
+                continue;
+            };
+            let read = policy::rules(document, Subject::User(user), notes);
+            rules.extend(read.map_err(|error| Skipped::Policy(name.to_owned(), error))?);
+        }
+        Ok(rules)
+    }
+
+    /// The rules of a service account: its parent's, narrowed by its own.
+    fn service_layers(
+        &self,
+        service: &Service,
+        root_user: Option<&str>,
+        notes: &mut BTreeSet<String>,
+    ) -> Result<Layers, Skipped> {
+        if !is_enabled(&service.status) {
+            return Err(Skipped::Disabled(service.status.clone()));
+        }
+        let parent = service.parent.as_str();
+        let mut layers = vec![match self.users.get(parent) {
+            Some(user) if is_enabled(&user.status) => self.rules(parent, notes)?,
+            Some(_) => return Err(Skipped::ParentDisabled(parent.to_owned())),
+            None if root_user == Some(parent) => vec![Rule::allow_all()],
+            None => return Err(Skipped::ParentUnknown(parent.to_owned())),
+        }];
+        // MinIO writes a policy with only empty fields for an account that inherits its parent's.
+        let is_blank = |policy: &Value| {
+            policy
+                .as_object()
+                .is_some_and(|fields| fields.values().all(|value| value.is_null() || value == ""))
+        };
+        if let Some(own) = service.session_policy.as_ref().filter(|policy| !is_blank(policy)) {
+            let read = policy::rules(own, Subject::User(parent), notes);
+            layers.push(read.map_err(|error| Skipped::Policy("(inline)".to_owned(), error))?);
+        }
+        Ok(Layers(layers))
+    }
+}
+
+/// A service account's expiry, if it has one.
+fn expiration(service: &Service, now_ms: u64) -> Result<Option<String>, Skipped> {
+    let Some(text) = &service.expiration else { return Ok(None) };
+    let at: jiff::Timestamp = text.parse().map_err(|_| Skipped::Expiration(text.clone()))?;
+    match u64::try_from(at.as_millisecond()) {
+        // MinIO writes the year 1 or the Unix epoch for "never".
+        Ok(0) | Err(_) => Ok(None),
+        Ok(at_ms) if at_ms <= now_ms => Err(Skipped::Expired(text.clone())),
+        Ok(_) => Ok(Some(at.to_string())),
+    }
+}
+
+pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::Result<Plan> {
+    let assets = dir.join("iam-assets");
+    anyhow::ensure!(
+        assets.is_dir(),
+        "{} has no folder `iam-assets`: unpack what `mc admin cluster iam export` gave there",
+        dir.display()
+    );
+    let iam = Iam {
+        users: read(&assets.join("users.json"))?,
+        groups: read(&assets.join("groups.json"))?,
+        user_mappings: read(&assets.join("user_mappings.json"))?,
+        group_mappings: read(&assets.join("group_mappings.json"))?,
+        policies: read(&assets.join("policies.json"))?,
+    };
+    let services: BTreeMap<String, Service> = read(&assets.join("svcaccts.json"))?;
+    let mut plan = Plan::default();
+    plan.buckets = buckets(dir, &mut plan.left)?;
+    for (id, user) in &iam.users {
+        let mut notes = BTreeSet::new();
+        let rules = if is_enabled(&user.status) {
+            iam.rules(id, &mut notes)
+        } else {
+            Err(Skipped::Disabled(user.status.clone()))
+        };
+        let key = Key { id: id.clone(), secret: user.secret_key.clone(), name: id.clone(), ..Key::default() };
+        match rules {
+            Ok(rules) => add(&mut plan, key, &Layers(vec![rules]), notes),
+            Err(why) => plan.left.push(format!("user {id}: {why}")),
+        }
+    }
+    for (id, service) in &services {
+        let mut notes = BTreeSet::new();
+        let layers = iam.service_layers(service, root_user, &mut notes);
+        match (layers, expiration(service, now_ms)) {
+            (Ok(layers), Ok(expiration)) => {
+                let name = if service.name.is_empty() { &service.parent } else { &service.name }.clone();
+                let secret = service.secret_key.clone();
+                add(
+                    &mut plan,
+                    Key { id: id.clone(), secret, name, expiration, create_bucket: false },
+                    &layers,
+                    notes,
+                );
+            }
+            (Err(why), _) | (_, Err(why)) => plan.left.push(format!("key {id}: {why}")),
+        }
+    }
+    Ok(plan)
+}
+
+fn add(plan: &mut Plan, mut key: Key, layers: &Layers, mut notes: BTreeSet<String>) {
+    key.create_bucket = layers.has_full_access();
+    if !key.create_bucket
+        && layers.could_create_bucket(|name| plan.buckets.iter().any(|bucket| bucket.name == name))
+    {
+        notes
+            .insert("creating buckets is left out: here it would allow any name, and full access".to_owned());
+    }
+    for bucket in &mut plan.buckets {
+        let mut of_bucket = BTreeSet::new();
+        let access = layers.access(&bucket.name, &mut of_bucket);
+        if access.rights.read {
+            bucket.rights.insert(key.id.clone(), access.rights);
+        }
+        if let Err(error) = bucket.add_statements(&key.id, access.statements) {
+            of_bucket.insert(format!("its statements are left out of the bucket policy: {error}"));
+        }
+        if ["s3:GetObject", "s3:ListBucket"].iter().all(|action| access.unrestricted.contains(action)) {
+            let rank = access.unrestricted.len();
+            bucket.readers.push(Reader { key: key.clone(), bucket: bucket.name.clone(), rank });
+        }
+        notes.extend(of_bucket.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
+    }
+    plan.left.extend(notes.iter().map(|note| format!("key {}: {note}", key.id)));
+    plan.keys.push(key);
+}
+
+/// Translates a bucket's own policy, which MinIO applies to anonymous requests.
+fn add_public_access(bucket: &mut Bucket, document: &Value, left: &mut Vec<String>) {
+    let mut notes = BTreeSet::new();
+    let added = match policy::rules(document, Subject::Anonymous, &mut notes) {
+        Ok(rules) => {
+            let statements = Layers(vec![rules]).public_statements(&bucket.name, &mut notes);
+            bucket.add_statements(EVERYBODY, statements).map_err(|error| error.to_string())
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    notes.extend(added.err().map(|error| format!("it is left out: {error}")));
+    left.extend(notes.iter().map(|note| format!("bucket {}: policy: {note}", bucket.name)));
+}
+
+/// A document without an element that only MinIO has, and that says nothing.
+fn without(xml: &str, element: &str) -> String {
+    let (begin, end) = (format!("<{element}>"), format!("</{element}>"));
+    match (xml.find(&begin), xml.find(&end)) {
+        (Some(from), Some(to)) if from < to => format!("{}{}", &xml[..from], &xml[to + end.len()..]),
+        _ => xml.to_owned(),
+    }
+}
+
+/// The buckets whose directories lie beside `iam-assets`, or below `buckets`.
+fn buckets(dir: &Path, left: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
+    let below = dir.join("buckets");
+    let dir = if below.is_dir() { &below } else { dir };
+    let mut out = Vec::new();
+    for entry in std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if !entry.path().is_dir() || name == "iam-assets" {
+            continue;
+        }
+        let (path, mut bucket) = (entry.path(), Bucket { name: name.clone(), ..Bucket::default() });
+        let quota: Option<Quota> = read(&path.join("quota.json"))?;
+        let size = quota.map_or(0, |quota| quota.quota.max(quota.size));
+        bucket.quotas = Quotas { max_size: (size > 0).then_some(size), max_objects: None };
+        if let Some(document) = read::<Option<Value>>(&path.join("policy.json"))? {
+            add_public_access(&mut bucket, &document, left);
+        }
+        for (file, setting) in SETTINGS {
+            if let Some(text) = read_text(&path.join(file))? {
+                bucket.settings.insert(setting.into(), without(&text, "ExpiryUpdatedAt").into());
+            }
+        }
+        for (file, element, what) in LEFT {
+            if read_text(&path.join(file))?.is_some_and(|text| text.contains(element)) {
+                left.push(format!("bucket {name}: {what} ({file})"));
+            }
+        }
+        out.push(bucket);
+    }
+    out.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(out)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_only_minio_writes_is_left_out() {
+        let date = "<a><ExpiryUpdatedAt>2026-01-01</ExpiryUpdatedAt><b/></a>";
+        assert_eq!(without(date, "ExpiryUpdatedAt"), "<a><b/></a>");
+        assert_eq!(without("<a/>", "ExpiryUpdatedAt"), "<a/>");
+    }
+}

@@ -1,0 +1,126 @@
+//! Checks a plan against this cluster and the old store before anything is changed. The dry run includes these checks.
+
+use super::plan::{Bucket, Key, Plan, Reader};
+use crate::client::{Client, ClientError, read};
+use crate::lock::s3::{Access, S3Object};
+use hayloft_common::config::Secret;
+use hayloft_common::env::Env;
+use hayloft_common::schema::KeyId;
+use hayloft_proto::admin::{BucketInfo, Endpoint, KeyInfo};
+use serde_json::Value;
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const NO_READER: &str = "no imported key may list it and read all of its objects in the old store";
+
+/// What this cluster has under a planned bucket's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// No bucket, or an empty one.
+    Empty,
+    /// A bucket that has an origin.
+    Filling,
+    /// A bucket with objects, from an earlier import.
+    InUse,
+    /// A bucket with objects or keys that do not come from the old store.
+    Unrelated,
+}
+
+fn found(answer: Result<Value, ClientError>) -> Result<Option<Value>, ClientError> {
+    match answer {
+        Ok(json) => Ok(Some(json)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The statements of a bucket's policy.
+pub(super) fn policy_statements(info: &BucketInfo) -> serde_json::Result<Vec<Value>> {
+    let Some(text) = info.settings.get("policy").and_then(|policy| policy["Policy"].as_str()) else {
+        return Ok(Vec::new());
+    };
+    let policy: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))?;
+    Ok(match &policy["Statement"] {
+        Value::Array(all) => all.clone(),
+        one => vec![one.clone()],
+    })
+}
+
+/// Leaves out the keys that cannot exist here, and those whose id belongs to another key.
+pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), ClientError> {
+    for key in std::mem::take(&mut plan.keys) {
+        match obstacle(client, &key).await? {
+            Some(why) => plan.left.push(format!("key {}: {why}", key.id)),
+            None => plan.keys.push(key),
+        }
+    }
+    plan.drop_unknown_keys();
+    Ok(())
+}
+
+async fn obstacle(client: &Client, key: &Key) -> Result<Option<&'static str>, ClientError> {
+    if !KeyId::is_possible(&key.id) || !KeyId::is_possible(&key.secret) {
+        return Ok(Some(
+            "its id and secret must each be 3 to 128 letters, digits or _-+/=.; create a new key",
+        ));
+    }
+    // A token needs a further scope to see secrets, so they are requested only for keys that exist.
+    if found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {
+        return Ok(None);
+    }
+    let json = client.get(Endpoint::GetKeyInfo, &[("id", &key.id), ("showSecretKey", "true")]).await?;
+    let existing: KeyInfo = read(Endpoint::GetKeyInfo, &json)?;
+    let is_other = existing.secret_access_key.as_ref() != Some(&key.secret);
+    Ok(is_other.then_some("a key with this id and another secret exists here; it gets no rights"))
+}
+
+pub(super) async fn target(client: &Client, bucket: &Bucket, keys: &[Key]) -> anyhow::Result<Target> {
+    let Some(json) = found(client.get(Endpoint::GetBucketInfo, &[("globalAlias", &bucket.name)]).await)?
+    else {
+        return Ok(Target::Empty);
+    };
+    let info: BucketInfo = read(Endpoint::GetBucketInfo, &json)?;
+    let id = info.id.to_string();
+    let has_origin = found(client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await)?.is_some();
+    let is_granted = |id: &str| bucket.rights.contains_key(id) || bucket.statements.contains_key(id);
+    let is_in_policy = policy_statements(&info)?.iter().any(|statement| {
+        let principals = statement["Principal"]["AWS"].as_array().into_iter().flatten();
+        principals.filter_map(Value::as_str).any(|id| is_granted(id) && keys.iter().any(|key| key.id == id))
+    });
+    let was_imported = is_in_policy || info.keys.iter().any(|key| is_granted(&key.access_key_id));
+    let is_unused = info.keys.is_empty() && (info.objects == 0 || has_origin);
+    Ok(if !was_imported && !is_unused {
+        Target::Unrelated
+    } else if has_origin {
+        Target::Filling
+    } else if info.objects > 0 {
+        Target::InUse
+    } else {
+        Target::Empty
+    })
+}
+
+/// Lists the bucket in the old store with each reader in turn. Returns the first that succeeds, or the last failure.
+pub(super) async fn probe<'a>(
+    bucket: &'a Bucket,
+    endpoint: &str,
+    region: &str,
+) -> Result<&'a Reader, String> {
+    let mut why = NO_READER.to_owned();
+    for reader in &bucket.readers {
+        let access = Access {
+            endpoint: endpoint.to_owned(),
+            region: region.to_owned(),
+            access_key: reader.key.id.clone(),
+            secret_key: Secret::new(reader.key.secret.clone()),
+        };
+        // A GET without an object key is a listing.
+        let listing = S3Object::new(Env::real(), access, None, (&reader.bucket, ""), PROBE_TIMEOUT)
+            .map_err(|error| format!("{error:#}"))?;
+        match listing.touch(None).await {
+            Ok(()) => return Ok(reader),
+            Err(error) => why = format!("listing it with the key {} failed: {error}", reader.key.id),
+        }
+    }
+    Err(why)
+}
