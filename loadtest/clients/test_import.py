@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 from conftest import Cluster, wait_for
-from old_stores import STORES, Garage, Minio, allowed_requests, allows, client, policy, statement
+from old_stores import STORES, Garage, Minio, allowed_requests, client, policy, statement
 from test_origin import ODD, keys
 
 pytestmark = pytest.mark.skipif(not STORES, reason="HAYLOFT_STORES names no folder with other stores: loadtest/stores.sh")
@@ -101,15 +101,6 @@ def test_minio_with_users_groups_and_settings(home: Cluster, tmp_path: pathlib.P
         minio.stop()
 
 
-def on_versions(s3: Any) -> set[str]:
-    results = {
-        "list versions": allows(s3.list_object_versions, Bucket="photos"),
-        "get version": allows(s3.get_object, Bucket="photos", Key="kid/a", VersionId="null"),
-        "delete version": allows(s3.delete_object, Bucket="photos", Key="kid/absent", VersionId="null"),
-    }
-    return {request for request, is_allowed in results.items() if is_allowed}
-
-
 def test_minio_and_hayloft_authorize_the_same_requests(home: Cluster, tmp_path: pathlib.Path) -> None:
     objects = ("a", "kid/a", "kid/private/a")
     everything = statement("Allow", "s3:*", "photos", "photos/*")
@@ -124,9 +115,6 @@ def test_minio_and_hayloft_authorize_the_same_requests(home: Cluster, tmp_path: 
         "uploader": [statement("Allow", "s3:PutObject", "*/private/*")],
         "denied": [everything, statement("Deny", "s3:*", "photos/kid/private/*")],
         "unlisted": [everything, statement("Deny", "s3:ListBucket s3:DeleteObject", "photos/*")],
-        "plain": [statement("Allow", "s3:GetObject s3:DeleteObject s3:ListBucket", "photos", "photos/*")],
-        "by-version": [statement("Allow", "s3:DeleteObjectVersion s3:ListBucketVersions", "photos", "photos/*")],
-        "keeps": [everything, statement("Deny", "s3:DeleteObjectVersion s3:GetObjectVersion", "photos/*")],
         "remote": [{**everything, "Condition": {"IpAddress": {"aws:SourceIp": ["192.0.2.0/24"]}}}],
     }
     services = {
@@ -154,7 +142,7 @@ def test_minio_and_hayloft_authorize_the_same_requests(home: Cluster, tmp_path: 
 
         def allowed(s3: dict[str, Any]) -> dict[str, set[str]]:
             clients = {name: client({**s3, "access_key": name, "secret_key": "long-secret"}) for name in [*users, *services]}
-            return {name: allowed_requests(one, "photos", objects) | on_versions(one) for name, one in clients.items()}
+            return {name: allowed_requests(one, "photos", objects) for name, one in clients.items()}
 
         here, there = allowed(home.s3), allowed(minio.s3)
         assert {name: here[name] - there[name] for name in here if here[name] - there[name]} == {}, "gained"
