@@ -37,7 +37,7 @@ fn what_cannot_be_started_is_refused_with_a_way_out() {
     let own = env!("CARGO_BIN_EXE_hayloft-loadtest");
     let (twice, wrong) = (format!("--peer=garage={own}"), format!("--peer=ceph={own}"));
     for (arguments, says) in [
-        (vec!["--peer=garage=/none/garage"], "loadtest/stores.sh builds"),
+        (vec!["--peer=garage=/none/garage"], "loadtest/stores.sh installs"),
         (vec!["--peer=garage"], "write NAME=PATH"),
         (vec![&*wrong], "garage, garage-synced, minio, seaweedfs"),
         (vec![&*twice, &*twice], "given twice"),

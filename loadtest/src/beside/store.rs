@@ -81,7 +81,7 @@ impl Recipe {
         };
         let program = PathBuf::from(path);
         if !program.is_file() {
-            return Err(format!("there is no program {path}; loadtest/stores.sh builds the other stores"));
+            return Err(format!("there is no program {path}; loadtest/stores.sh installs the other stores"));
         }
         Ok(Self { name: name.to_owned(), kind, program })
     }
