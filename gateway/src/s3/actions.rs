@@ -6,7 +6,7 @@
 
 use super::copy_source::{COPY_SOURCE, parse_copy_source};
 use super::error::S3Result;
-use super::headers::{ACL, text_of};
+use super::headers::{ACL, has, text_of};
 use super::operation::{Level, Operation};
 use super::{object_lock, tags};
 use crate::authorize::{AccessRequest, Action, Requester};
@@ -16,7 +16,7 @@ use hayloft_common::date::write_iso;
 use hayloft_common::policy::Fact;
 use hayloft_common::schema::setting::TagSet;
 use hayloft_common::schema::{Lock, RetentionMode};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName, header};
 use std::sync::LazyLock;
 
 const DAY_SECS: u64 = 24 * 60 * 60;
@@ -173,8 +173,8 @@ impl Derived<'_> {
 
     /// A condition on the `ETag` tests a guess of the object's content, so it is a read.
     fn etag_conditions(&mut self) -> S3Result<()> {
-        let names_etag = |name| self.headers.get_all(name).iter().any(|value| value != "*");
-        if names_etag("if-match") || names_etag("if-none-match") {
+        let names_etag = |name: HeaderName| self.headers.get_all(name).iter().any(|value| value != "*");
+        if names_etag(header::IF_MATCH) || names_etag(header::IF_NONE_MATCH) {
             self.require("s3:GetObject", Right::Read);
         }
         self.header("if-match")
@@ -237,7 +237,7 @@ impl Derived<'_> {
             self.header(name)?;
         }
         let is_open = text_of(self.headers, ACL)?.is_some_and(|acl| !PRIVATE_ACLS.contains(&acl));
-        Ok(is_open || GRANTS.iter().any(|name| self.headers.contains_key(*name)))
+        Ok(is_open || GRANTS.iter().any(|name| has(self.headers, name)))
     }
 
     fn copy_source(&mut self) -> S3Result<()> {

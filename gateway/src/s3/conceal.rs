@@ -3,6 +3,7 @@
 use super::actions::on_version;
 use super::answer::S3Response;
 use super::error::{Code, S3Error};
+use super::headers::has;
 use crate::auth::AuthError;
 use crate::authorize::{Action, NotAuthorized, Permit, Requester};
 use crate::domain::Right;
@@ -54,7 +55,7 @@ fn without_internals(requester: &Requester, mut error: S3Error) -> S3Error {
 /// Removes the headers of an object that the caller may not see.
 pub fn headers(permit: &Permit, response: &mut S3Response) {
     for (header, name) in GUARDED_HEADERS {
-        if response.headers().contains_key(header) {
+        if has(response.headers(), header) {
             let action = Action { name, right: Right::Read };
             if !permit.allows(if permit.version().is_some() { on_version(action) } else { action }) {
                 response.headers_mut().remove(header);

@@ -72,6 +72,9 @@ pub fn redirect(headers: &HeaderMap) -> S3Result<Option<String>> {
 
 /// All values of a header as one text.
 fn joined(headers: &HeaderMap, name: &str) -> S3Result<Option<String>> {
+    if !has(headers, name) {
+        return Ok(None);
+    }
     let mut values = Vec::new();
     for value in headers.get_all(name) {
         let text = std::str::from_utf8(value.as_bytes())
@@ -123,8 +126,17 @@ pub fn date_of(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name).and_then(|v| v.to_str().ok()).and_then(date::parse_http)
 }
 
+/// Whether a header is present. Each request is asked for dozens of headers that it lacks, and comparing the few names that
+/// it has costs far less than parsing and hashing each wanted one.
+pub fn has(headers: &HeaderMap, name: &str) -> bool {
+    headers.keys().any(|sent| sent.as_str().eq_ignore_ascii_case(name))
+}
+
 /// A header as text, if it is given once.
 pub fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> S3Result<Option<&'a str>> {
+    if !has(headers, name) {
+        return Ok(None);
+    }
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match std::str::from_utf8(value.as_bytes()) {
