@@ -3,7 +3,7 @@
 #   hayloft layout first --nodes 3 --capacity 100G
 variable "image" {
   type    = string
-  default = "hayloft:0.2.0"
+  default = "hayloft:0.3.0"
 }
 
 # host:port of the storage nodes.
