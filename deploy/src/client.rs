@@ -71,6 +71,7 @@ pub struct Client {
     url: String,
     authorization: Option<HeaderValue>,
     http: HttpClient<HttpConnector, Full<Bytes>>,
+    timeout: Duration,
 }
 
 /// Reads `value` as `T`, or says which answer was not understood.
@@ -98,9 +99,16 @@ impl Client {
         };
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
+        connector.set_keepalive(Some(TIMEOUT));
         connector.set_connect_timeout(Some(Duration::from_secs(10)));
         let http = HttpClient::builder(TokioExecutor::new()).build(connector);
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, http })
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, http, timeout: TIMEOUT })
+    }
+
+    /// For calls that transfer objects, and so take as long as the link needs. The gateway ends them when a transfer stalls, and TCP
+    /// keep-alive notices a gateway that is gone.
+    pub fn without_timeout(&self) -> Self {
+        Self { timeout: Duration::MAX, ..self.clone() }
     }
 
     /// Where it is.
@@ -178,7 +186,7 @@ impl Client {
             let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
             Ok((status, body.map_err(|error| unreachable(&*error))?.to_bytes()))
         };
-        match tokio::time::timeout(TIMEOUT, exchange).await {
+        match tokio::time::timeout(self.timeout, exchange).await {
             Ok(result) => result,
             Err(_) => Err(ClientError::Timeout { url: self.url.clone() }),
         }

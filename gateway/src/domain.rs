@@ -1,7 +1,7 @@
-//! What the APIs may do, in plain words: keys, buckets and their settings ([`Control`]); objects and uploads ([`Objects`]);
-//! items of K2V ([`Items`]). And what they ask with and get.
+//! What the APIs may do, in plain words: keys, buckets and their settings ([`Control`]); objects and uploads ([`Objects`]),
+//! which [`Overlay`] joins with those of an origin during a migration; items of K2V ([`Items`]). And what they ask with and get.
 //!
-//! Each of the three knows only the layers below: typed rows by quorum (`rows`), the blocks of versions (`blocks`), and the
+//! Each of them knows only the layers below: typed rows by quorum (`rows`), the blocks of versions (`blocks`), and the
 //! storage nodes behind a seam (`store`). None knows HTTP or XML. Rules that hold for all of it:
 //!
 //! - An operation that fails leaves what was visible before; one that answers success is durable on a write quorum.
@@ -24,10 +24,14 @@ pub use crate::items::types::*;
 pub use crate::objects::Objects;
 pub(crate) use crate::objects::complete::UPLOAD;
 pub use crate::objects::get::OpenObject;
-pub use crate::objects::origin::{Arrival, Departure, Earlier, Fetched, Origin, Origins, VersionMarker};
 pub use crate::objects::parts::USUAL_CHECKSUM;
 pub use crate::objects::purge::PurgedVersion;
 pub use crate::objects::types::*;
+pub use crate::overlay::remote::{
+    Connector, Content, Download, ObjectPermission, RemoteAcl, RemoteBucket, RemoteHead, RemoteVersion,
+    Upload, VersionMarker,
+};
+pub use crate::overlay::{Fetched, Origin, Overlay};
 pub use crate::rows::precondition::{Compound, Condition, Etags, Precondition};
 
 use crate::blocks::Blocks;
@@ -47,7 +51,8 @@ const EVENTS_INTERVAL: Duration = Duration::from_secs(5);
 pub struct Gateway {
     pub control: Arc<Control>,
     pub objects: Objects,
-    pub items: Items,
+    pub overlay: Overlay,
+    pub items: Arc<Items>,
     pub events: Events,
     memory: Arc<Memory>,
 }
@@ -83,12 +88,13 @@ impl Gateway {
     ) -> Arc<Self> {
         let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
         let events = Events::new(env.clone());
-        let rows = Arc::new(Rows::new(env, clock, store, config.repeat_overtaken));
+        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.repeat_overtaken));
         let control = Control::new(rows.clone(), &config);
-        let items = Items::new(rows.clone(), control.clone(), memory.clone(), &config);
+        let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
-        Arc::new(Self { control, objects, items, events, memory })
+        let overlay = Overlay::new(env, objects.clone(), control.clone(), items.clone());
+        Arc::new(Self { control, objects, overlay, items, events, memory })
     }
 
     /// Writes events down as they come, for as long as the gateway is there.

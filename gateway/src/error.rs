@@ -108,9 +108,11 @@ pub enum DomainError {
         /// It can't be told whether a write was carried out.
         is_unknown: bool,
     },
-    /// The store from which a bucket is being filled does not do its part.
-    #[error("the store from which this bucket is filled does not answer as it should: {reason}")]
+    /// Another S3 store failed, refused or sent something unexpected. The reason may name its address, so it is for operators only.
+    #[error("the other S3 store: {reason}")]
     Origin { reason: String },
+    #[error("{key} is archived in the store from which this bucket is being migrated: restore it there")]
+    Archived { key: String },
     /// Storage nodes have no room left.
     #[error("the storage nodes have no space left: {detail}")]
     NoSpace { detail: String },

@@ -12,7 +12,6 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Context;
-use hayloft_common::schema::BucketRow;
 use hayloft_proto::admin::{Event, EventKind, EventList};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -35,19 +34,6 @@ pub struct Events {
     waiting: Mutex<VecDeque<(String, Event)>>,
     /// Held while some are written.
     writing: tokio::sync::Mutex<Option<Duration>>,
-}
-
-fn home() -> Bucket {
-    let row = BucketRow {
-        id: HOME,
-        created_ms: 0,
-        index_shards: 1,
-        deleted: false,
-        aliases: [].into(),
-        monotonic_reads: hayloft_common::crdt::Lww::default(),
-        quotas: hayloft_common::crdt::Lww::default(),
-    };
-    Bucket { name: String::new(), row }
 }
 
 impl Events {
@@ -89,7 +75,7 @@ impl Events {
     /// Writes down what waits, and forgets what is too old.
     pub async fn write(&self, items: &Items) -> ItemResult<()> {
         let mut forgotten = self.writing.lock().await;
-        let home = home();
+        let home = Bucket::system(HOME);
         loop {
             let Some((key, event)) = self.waiting.lock().front().cloned() else { break };
             let json = Bytes::from(serde_json::to_vec(&event).unwrap_or_default());
@@ -119,7 +105,7 @@ impl Events {
             reverse: true,
             ..K2vSearch::default()
         };
-        let pages = items.read_batch(&home(), &[search]).await?;
+        let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
         let Some(page) = pages.get().first() else { return Ok(EventList::default()) };
         // Of what several gateways wrote, one is enough. What a later version wrote otherwise is passed over.
         let read = |item: &hayloft_common::k2v::Item| {

@@ -63,8 +63,8 @@ pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
 /// Blocks in remembered lists of parts that came through this gateway (36 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
-/// Objects that are fetched from another store at once because somebody reads a part of them.
-pub const FETCHED_BESIDE: usize = 4;
+/// Whole objects that are fetched from an origin at once because clients read ranges of them.
+pub const BACKGROUND_FETCHES: usize = 16;
 
 /// Bytes of items, as they are and in base64, in one answer of K2V, about: beyond it searches are answered short.
 pub const MAX_K2V_ANSWER: usize = 16 << 20;

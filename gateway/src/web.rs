@@ -153,7 +153,7 @@ impl Visit<'_> {
         let wanted =
             actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
         let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
-        let open = match self.gateway.objects.open_at(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+        let open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
             Ok(open) => open,
             // Unlike the S3 port, a website says that a page is missing if the page would be public.
             Err(error @ DomainError::NoSuchKey { .. })

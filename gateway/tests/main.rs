@@ -5,7 +5,6 @@
 
 mod domain_conditional;
 mod domain_control;
-mod domain_elsewhere;
 mod domain_lifecycle;
 mod domain_list;
 mod domain_monotonic;
@@ -19,6 +18,9 @@ mod k2v_items;
 mod k2v_polls;
 mod layout_changes;
 mod layout_support;
+mod migration_model;
+mod migration_races;
+mod migration_support;
 mod replicas;
 mod s3_callers;
 mod s3_clients;

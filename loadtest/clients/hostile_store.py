@@ -3,6 +3,8 @@
 import email.utils
 import hashlib
 import http.server
+import socket
+import ssl
 import threading
 import time
 import urllib.parse
@@ -48,11 +50,16 @@ class HostileStore(http.server.ThreadingHTTPServer):
         self.requests: list[Request] = []
         # Answers a request in place of the store, unless it returns None.
         self.intercept: Callable[[Request], Reply | None] = lambda _: None
+        self.tls: ssl.SSLContext | None = None
         self.has_empty_pages = False
         self.has_opaque_etags = False
         self.modified = time.time() + 3600
         self.options = ["--url", f"http://127.0.0.1:{self.server_port}", "--key", "key"]
         threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        connection, address = super().get_request()
+        return self.tls.wrap_socket(connection, server_side=True) if self.tls else connection, address
 
     def etag(self, key: str) -> str:
         return hashlib.md5(self.objects[key] + b"salt" * self.has_opaque_etags).hexdigest()
@@ -80,6 +87,8 @@ class HostileStore(http.server.ThreadingHTTPServer):
             return self.page(request.query)
         if "versioning" in request.query:
             return Reply(200, b"<VersioningConfiguration/>")
+        if request.query.keys() & {"acl", "object-lock", "tagging", "retention", "legal-hold"}:
+            return error(501, "NotImplemented")
         if request.method == "DELETE":
             self.objects.pop(key, None)
             return Reply(204)

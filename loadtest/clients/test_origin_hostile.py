@@ -2,7 +2,12 @@
 
 import base64
 import concurrent.futures
+import gzip
 import hashlib
+import json
+import pathlib
+import ssl
+import subprocess
 import time
 import uuid
 from collections.abc import Iterator
@@ -112,7 +117,7 @@ def test_a_malformed_listing_is_not_an_empty_bucket(move: Move) -> None:
         error(200, "InternalError"),
     ]
     current = replies[0]
-    move.store.intercept = lambda request: None if request.query.get("max-keys") == "1" else current
+    move.store.intercept = lambda request: current if request.is_list and request.query["max-keys"] != "1" else None
     move.attach()
     for current in replies:
         assert move.origin("verify", check=False).returncode != 0, current
@@ -221,7 +226,8 @@ def test_concurrent_reads_fetch_an_object_once(move: Move, in_ranges: bool) -> N
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
         assert all(pool.map(read, range(8)))
     move.wait_until_filled()
-    assert sum(request.key == "film" and "range" not in request.headers for request in move.store.requests) == 1
+    downloads = [request for request in move.store.requests if request.key == "film"]
+    assert [request.headers.get("range") for request in downloads if request.headers.get("range") != "bytes=0-0"] == [None]
 
 
 def test_a_lock_arrives_or_the_fetch_fails(move: Move) -> None:
@@ -237,3 +243,140 @@ def test_a_lock_arrives_or_the_fetch_fails(move: Move) -> None:
     assert (head["ObjectLockMode"], head["ObjectLockLegalHoldStatus"]) == ("COMPLIANCE", "ON")
     assert head["ObjectLockRetainUntilDate"].year == 2099
     assert status_of(move.s3.delete_object, Bucket=move.bucket, Key="k", VersionId=head["VersionId"]) == 403
+
+
+def test_set_names_what_the_key_cannot_copy(move: Move) -> None:
+    hidden = {"acl", "tagging", "retention", "object-lock", "versioning"}
+    move.store.objects["k"] = b"x"
+    move.store.intercept = lambda request: error(403, "AccessDenied") if request.query.keys() & hidden else None
+    warnings = " ".join(move.origin("set", *move.store.options, "--dry-run")["warnings"])
+    assert all(f"s3:Get{name}" in warnings for name in ("ObjectAcl", "ObjectTagging", "ObjectRetention", "BucketVersioning"))
+    assert move.origin("status", check=False).returncode != 0, "a dry run sets nothing"
+    move.attach()
+    move.wait_until_filled()
+    for result in (move.origin("status"), move.origin("verify"), move.origin("remove", "--yes")):
+        assert " ".join(sorted(result["warnings"])).count("s3:Get") == warnings.count("s3:Get")
+
+
+def test_remove_needs_a_passed_verification_or_force(move: Move) -> None:
+    move.store.objects["k"] = b"x"
+    move.attach()
+    move.wait_until_filled()
+    assert move.origin("verify", "--deep")["passed"] and move.origin("status")["verifiedAt"]
+    move.store.headers["k"] = {"x-amz-meta-changed": "there"}
+    failed = move.origin("verify", check=False)
+    assert failed.returncode == 1 and json.loads(failed.stdout)["different"] == ["k: the header x-amz-meta-changed differs"]
+    refused = move.origin("remove", "--yes", check=False)
+    assert refused.returncode == 1 and "x-amz-meta-changed" in refused.stderr and "--force" in refused.stderr
+    move.origin("remove", "--yes", "--force")
+    assert move.get("k") == b"x"
+
+
+def test_acls_arrive_unless_the_bucket_blocks_them_and_foreign_grants_are_reported(move: Move) -> None:
+    grantees = {"public": "<URI>http://acs.amazonaws.com/groups/global/AllUsers</URI>", "shared": "<ID>partner</ID>"}
+
+    def with_acls(request: Request) -> Reply | None:
+        grant = f"<Grant><Grantee>{grantees.get(request.key.partition('/')[0], '')}</Grantee><Permission>READ</Permission></Grant>"
+        text = f"<AccessControlPolicy><Owner><ID>me</ID></Owner><AccessControlList>{grant}</AccessControlList></AccessControlPolicy>"
+        return Reply(200, text.encode()) if "acl" in request.query else None
+
+    def is_public(key: str) -> bool:
+        return "AllUsers" in str(move.s3.get_object_acl(Bucket=move.bucket, Key=key)["Grants"])
+
+    move.store.objects = dict.fromkeys(["private", "public/1", "shared"], b"x")
+    move.store.intercept = with_acls
+    move.attach()
+    assert [key for key in move.store.objects if is_public(key)] == ["public/1"]
+    move.s3.put_public_access_block(Bucket=move.bucket, PublicAccessBlockConfiguration={"BlockPublicAcls": True})
+    move.store.objects["public/2"] = b"x"
+    assert not is_public("public/2")
+    assert json.loads(move.origin("verify", check=False).stdout)["different"] == [
+        "public/2: its ACL is private here and public-read there",
+        "shared: the ACL grant READ for partner has no counterpart here",
+    ]
+
+
+def test_the_default_retention_applies_to_what_arrives_without_one(move: Move) -> None:
+    move.keep_versions()
+    rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
+    move.s3.put_object_lock_configuration(Bucket=move.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    move.store.objects["k"] = b"x"
+    move.attach()
+    move.wait_until_filled()
+    assert move.s3.head_object(Bucket=move.bucket, Key="k")["ObjectLockMode"] == "GOVERNANCE"
+    assert move.origin("verify")["same"] == 1
+
+
+def test_every_way_of_deleting_outlasts_the_origin(move: Move) -> None:
+    move.store.objects = dict.fromkeys(["batch/1", "by-rule", "by-version", "kept", "marker"], b"x")
+    move.attach()
+    move.s3.delete_object(Bucket=move.bucket, Key="by-version", VersionId="null")
+    move.s3.delete_objects(Bucket=move.bucket, Delete={"Objects": [{"Key": "batch/1", "VersionId": "null"}]})
+    for key in ("by-rule", "marker"):
+        move.s3.delete_object(Bucket=move.bucket, Key=key)
+    move.s3.delete_object(Bucket=move.bucket, Key="marker", VersionId="null")
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"ExpiredObjectDeleteMarker": True}}
+    move.s3.put_bucket_lifecycle_configuration(Bucket=move.bucket, LifecycleConfiguration={"Rules": [rule]})
+    wait_for(lambda: "DeleteMarkers" not in move.s3.list_object_versions(Bucket=move.bucket))
+    assert move.keys() == ["kept"]
+    assert "CommonPrefixes" not in move.s3.list_objects_v2(Bucket=move.bucket, Delimiter="/")
+    assert all(status_of(move.get, key=key) == 404 for key in move.store.objects if key != "kept")
+    move.wait_until_filled()
+    assert move.origin("verify")["newer"] == 4
+
+
+def test_large_metadata_compressed_and_archived_objects(move: Move) -> None:
+    packed = gzip.compress(b"text " * 100)
+    move.store.objects = {"archived": b"x", "noted": b"x", "packed": packed}
+    move.store.headers = {"noted": {"x-amz-meta-note": "n" * 8000}, "packed": {"Content-Encoding": "gzip"}}
+
+    def like_r2(request: Request) -> Reply | None:
+        if request.key == "packed" and not request.query and "gzip" not in request.headers.get("accept-encoding", ""):
+            return Reply(200, gzip.decompress(packed), {"ETag": f'W/"{move.store.etag("packed")}"'})
+        return error(403, "InvalidObjectState") if request.key == "archived" else None
+
+    move.store.intercept = like_r2
+    move.attach()
+    assert status_of(move.get, key="archived") == 403
+    move.wait_for_failure("archived")
+    assert move.get("packed") == packed
+    assert move.s3.head_object(Bucket=move.bucket, Key="noted")["Metadata"] == {"note": "n" * 8000}
+    assert json.loads(move.origin("verify", "--deep", check=False).stdout)["same"] == 2
+
+
+def test_a_session_token_is_sent_and_a_region_redirect_is_followed(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+    def in_paris(request: Request) -> Reply | None:
+        signed = request.headers["authorization"]
+        if request.headers.get("x-amz-security-token") != "temporary" or "x-amz-security-token" not in signed:
+            return error(403, "InvalidToken")
+        return None if "/eu-west-3/" in signed else Reply(301, headers={"x-amz-bucket-region": "eu-west-3"})
+
+    move.store.objects["k"] = b"x"
+    move.store.intercept = in_paris
+    assert "InvalidToken" in move.origin("set", *move.store.options, check=False).stderr
+    monkeypatch.setenv("HAYLOFT_OTHER_SESSION_TOKEN", "temporary")
+    move.attach()
+    assert move.get("k") == b"x"
+    assert "temporary" not in str(move.origin("status"))
+
+
+@pytest.mark.parametrize("is_self_signed", [False, True])
+def test_a_private_certificate_is_trusted_only_when_given(move: Move, tmp_path: pathlib.Path, is_self_signed: bool) -> None:
+    def certificate(name: str, *more: str) -> None:
+        new_key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key"]
+        command = ["openssl", "req", "-x509", *new_key, "-subj", f"/CN={name}", "-out", f"{name}.pem", *more]
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+
+    certificate("ca")
+    certificate("other")
+    issued = [] if is_self_signed else ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
+    certificate("server", "-addext", "subjectAltName=IP:127.0.0.1", *issued)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.pem", tmp_path / "server.key")
+    move.store.tls = context
+    move.store.objects["k"] = b"x"
+    options = [word.replace("http:", "https:") for word in move.store.options]
+    for wrong in ([], ["--ca-file", str(tmp_path / "other.pem")], ["--ca-file", str(tmp_path / "ca.key")]):
+        assert "certificate" in move.origin("set", *options, *wrong, check=False).stderr
+    move.origin("set", *options, "--ca-file", str(tmp_path / ("server.pem" if is_self_signed else "ca.pem")))
+    assert move.get("k") == b"x"

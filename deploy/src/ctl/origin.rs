@@ -1,4 +1,4 @@
-//! `hayloft bucket origin` and `hayloft bucket export`: moving in from another S3 store while the bucket is in use, and the way back.
+//! `hayloft bucket origin` and `hayloft bucket export`: migration from another S3 store while the bucket is in use, and export to one.
 
 use super::find::{confirm, find_bucket};
 use super::report::{Report, fields};
@@ -14,41 +14,47 @@ use hayloft_proto::admin::{
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Differences that are named.
+/// Differences that are printed; `--json` has all.
 const NAMED: usize = 50;
-/// Between two rounds of an export that goes on.
+/// Between two rounds of `export --follow` that found nothing to do.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// Fill a bucket from another S3 store while it is in use.
+/// Migrate a bucket from another S3 store while it is in use.
 #[derive(Subcommand, Debug)]
 pub enum OriginCommand {
-    /// Begin: what is there is shown here at once, and fetched in the background. Point applications here, and only here
+    /// Start: the old store's objects are served at once, and copied in the background
     Set {
         /// Name or id of the bucket
         bucket: String,
         #[command(flatten)]
         store: Store,
+        /// Only test the key's permissions and list what could not be copied
+        #[arg(long)]
+        dry_run: bool,
     },
-    /// Show how far it is
+    /// Show the progress, and what could not be copied
     Status {
         /// Name or id of the bucket
         bucket: String,
     },
-    /// Compare both sides, object by object; fails if anything lacks here
+    /// Compare objects, versions, metadata, tags, ACLs and locks; exits with 1 if any is missing or differs
     Verify {
         /// Name or id of the bucket
         bucket: String,
+        /// Also download every object from both sides and compare the contents
+        #[arg(long)]
+        deep: bool,
     },
-    /// Let go of the other store, when everything is here
+    /// Finish: stop using the old store. Runs a verification unless one passed in the last hour
     Remove {
         /// Name or id of the bucket
         bucket: String,
-        /// Also if not everything was fetched: the rest is gone for those who read here
-        #[arg(long)]
-        incomplete: bool,
+        /// Skip the verification. Objects that were not copied disappear from the bucket
+        #[arg(long, alias = "incomplete")]
+        force: bool,
         /// Do it
         #[arg(long)]
         yes: bool,
@@ -61,10 +67,10 @@ pub struct Store {
     /// Address of the other store, such as https://minio.example.org:9000
     #[arg(long, value_name = "URL")]
     url: String,
-    /// Name of the bucket there; left out: the same
-    #[arg(long, value_name = "NAME")]
+    /// Name of the bucket in the other store, if it differs
+    #[arg(long, value_name = "NAME", visible_alias = "to")]
     from: Option<String>,
-    /// Its region
+    /// Its region; a redirect to another is followed
     #[arg(long, default_value = "us-east-1")]
     region: String,
     /// Access key id there
@@ -73,21 +79,53 @@ pub struct Store {
     /// File that holds the key's secret; must not be readable by others [env: HAYLOFT_OTHER_SECRET]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
+    /// File that holds the session token of temporary credentials [env: HAYLOFT_OTHER_SESSION_TOKEN]
+    #[arg(long, value_name = "FILE")]
+    session_token_file: Option<PathBuf>,
+    /// Address the bucket as BUCKET.HOST instead of HOST/BUCKET
+    #[arg(long)]
+    virtual_host: bool,
+    /// PEM file with the store's private CA or self-signed certificate
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+}
+
+/// A secret from its file, or else from an environment variable.
+fn secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>> {
+    let text =
+        file.map(|path| read_secret_file(path, false)).transpose()?.or_else(|| std::env::var(variable).ok());
+    Ok(text.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()))
+}
+
+/// The certificates of a PEM file. A private key in the same file must not be sent to the cluster.
+fn certificates(path: &Path) -> anyhow::Result<String> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let (text, mut found) = (String::from_utf8_lossy(&bytes), String::new());
+    for (content, _) in text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END)) {
+        let _ = writeln!(found, "{BEGIN}{content}{END}");
+    }
+    anyhow::ensure!(
+        !found.is_empty(),
+        "{} holds no PEM certificate in UTF-8. Convert a DER file with `openssl x509 -inform der -in FILE`",
+        path.display()
+    );
+    Ok(found)
 }
 
 impl Store {
     fn read(&self, bucket: &str) -> anyhow::Result<OtherStore> {
-        let secret = match &self.secret_file {
-            Some(path) => read_secret_file(path, false)?,
-            None => std::env::var("HAYLOFT_OTHER_SECRET")
-                .context("give the secret of the key: --secret-file, or the variable HAYLOFT_OTHER_SECRET")?,
-        };
         Ok(OtherStore {
             endpoint: self.url.clone(),
             region: self.region.clone(),
             bucket: self.from.clone().unwrap_or_else(|| bucket.to_owned()),
             access_key_id: self.key.clone(),
-            secret_access_key: secret.trim().to_owned(),
+            secret_access_key: secret(self.secret_file.as_deref(), "HAYLOFT_OTHER_SECRET")?
+                .context("give the secret of the key: --secret-file, or the variable HAYLOFT_OTHER_SECRET")?,
+            session_token: secret(self.session_token_file.as_deref(), "HAYLOFT_OTHER_SESSION_TOKEN")?,
+            virtual_host: self.virtual_host,
+            ca_certificates: self.ca_file.as_deref().map(certificates).transpose()?,
         })
     }
 }
@@ -102,28 +140,32 @@ pub struct ExportOptions {
     /// Also delete there what is not here; while the bucket has an origin, only what was deleted here
     #[arg(long)]
     delete: bool,
-    /// Go on with what changes, until this command is ended
+    /// Keep exporting changes until this command is stopped
     #[arg(long)]
     follow: bool,
-    /// Do it; else it is only counted
+    /// Do it; without this the changes are only counted
     #[arg(long)]
     yes: bool,
 }
 
 pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Result<Report> {
     match command {
-        OriginCommand::Set { bucket, store } => {
+        OriginCommand::Set { bucket, store, dry_run } => {
             let (_, info) = find_bucket(client, bucket).await?;
-            let body = SetBucketOrigin { bucket_id: info.id, origin: store.read(bucket)? };
-            let json = client.post(Endpoint::SetBucketOrigin, &[], &body).await?;
-            let text = format!(
-                "Bucket {bucket} now shows what is in {} at {}, and fetches it.\n\
-                 Let all applications use {bucket} here, and none the old one any more: what is written there may be missed.\n\
-                 How far it is: `hayloft bucket origin status {bucket}`.\n",
-                shown(&body.origin.bucket),
-                shown(&body.origin.endpoint),
-            );
-            Ok(Report::new(json, text))
+            let body = SetBucketOrigin { bucket_id: info.id, origin: store.read(bucket)?, dry_run: *dry_run };
+            let json = client.without_timeout().post(Endpoint::SetBucketOrigin, &[], &body).await?;
+            let status: BucketOrigin = read(Endpoint::SetBucketOrigin, &json)?;
+            let from = format!("{} at {}", shown(&body.origin.bucket), shown(&body.origin.endpoint));
+            let text = if *dry_run {
+                format!("The key can list {from}. Nothing was changed.\n")
+            } else {
+                format!(
+                    "Bucket {bucket} now serves the objects of {from}, and copies them in the background.\n\
+                     Point all applications to Hayloft now: later writes to the old store may be missed.\n\
+                     Follow the progress with `hayloft bucket origin status {bucket}`.\n"
+                )
+            };
+            Ok(Report::new(json, text + &section("Warnings", &status.warnings)))
         }
         OriginCommand::Status { bucket } => {
             let (_, info) = find_bucket(client, bucket).await?;
@@ -132,32 +174,39 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
             let origin = read(Endpoint::GetBucketOrigin, &json)?;
             Ok(Report::new(json, show(&origin)))
         }
-        OriginCommand::Verify { bucket } => verify(client, bucket).await,
-        OriginCommand::Remove { bucket, incomplete, yes } => {
+        OriginCommand::Verify { bucket, deep } => verify(client, bucket, *deep).await,
+        OriginCommand::Remove { bucket, force, yes } => {
             let (_, info) = find_bucket(client, bucket).await?;
-            confirm(*yes, &format!("let go of the store from which {bucket} is filled"))?;
-            let body = RemoveBucketOrigin { bucket_id: info.id, incomplete: *incomplete };
-            let json = client.post(Endpoint::RemoveBucketOrigin, &[], &body).await?;
-            Ok(Report::new(json, format!("Bucket {bucket} stands on its own now.\n")))
+            confirm(*yes, &format!("stop using the store from which {bucket} is migrated"))?;
+            let body = RemoveBucketOrigin { bucket_id: info.id, incomplete: *force };
+            let json = client.without_timeout().post(Endpoint::RemoveBucketOrigin, &[], &body).await?;
+            // A gateway of release 0.2 answers `null`.
+            let status: Option<BucketOrigin> = read(Endpoint::RemoveBucketOrigin, &json)?;
+            let warnings = section("Warnings", &status.map(|status| status.warnings).unwrap_or_default());
+            Ok(Report::new(json, format!("Bucket {bucket} no longer uses the old store.\n{warnings}")))
         }
     }
 }
 
+/// A list under a heading, or nothing if it is empty.
+fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a String>) -> String {
+    let list = lines.into_iter().fold(String::new(), |list, line| list + "- " + &shown(line) + "\n");
+    if list.is_empty() { list } else { format!("\n{heading}:\n{list}") }
+}
+
 fn show(origin: &BucketOrigin) -> String {
-    let state = if origin.filled { "filled: everything is here" } else { "being filled" };
-    let mut text = fields(&[
+    let state = if origin.filled { "filled" } else { "being filled" };
+    let verified =
+        origin.verified_at.as_ref().map_or("not passed yet".into(), |at| format!("passed at {at}"));
+    let text = fields(&[
         ("From", format!("{} at {}", origin.origin.bucket, origin.origin.endpoint)),
         ("State", state.to_owned()),
         ("Fetched", format!("{} objects, {}", origin.objects, human_size(origin.bytes))),
-        ("Gateways at it", origin.gateways.to_string()),
+        ("Gateways", origin.gateways.to_string()),
+        ("Verification", verified),
     ]);
-    if !origin.failures.is_empty() {
-        text += "\nCould not be fetched (it is tried again):\n";
-        for failure in &origin.failures {
-            let _ = writeln!(text, "- {}", shown(failure));
-        }
-    }
-    text
+    text + &section("Could not be fetched, will be retried", &origin.failures)
+        + &section("Warnings", &origin.warnings)
 }
 
 /// Passes on the cursor of the next page, unless it was seen before.
@@ -167,46 +216,49 @@ fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<
     Ok(next)
 }
 
-async fn verify(client: &Client, bucket: &str) -> anyhow::Result<Report> {
+async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Report> {
     let (_, info) = find_bucket(client, bucket).await?;
-    let mut request = VerifyBucketOrigin { bucket_id: info.id, after: None };
+    let (client, mut request) =
+        (client.without_timeout(), VerifyBucketOrigin { bucket_id: info.id, deep, after: None });
     let (mut all, mut cursors) = (Comparison::default(), BTreeSet::new());
     loop {
         let json = client.post(Endpoint::VerifyBucketOrigin, &[], &request).await?;
-        let page: Comparison = read(Endpoint::VerifyBucketOrigin, &json)?;
-        all.same += page.same;
-        all.newer += page.newer;
-        all.only_here += page.only_here;
-        all.missing.extend(page.missing);
-        all.different.extend(page.different);
-        request.after = advance(&mut cursors, page.next)?;
+        all.add(read(Endpoint::VerifyBucketOrigin, &json)?);
+        request.after = advance(&mut cursors, all.next.take())?;
         if request.after.is_none() {
             break;
         }
     }
-    let mut text = format!(
-        "{} objects are equal on both sides, {} were changed here since, {} are here only.\n",
-        all.same, all.newer, all.only_here
+    let missing = all.missing.iter().map(|key| format!("{key}: is missing here"));
+    let mut differences: Vec<String> = missing.chain(all.different.iter().cloned()).take(NAMED).collect();
+    let count = all.missing.len() + all.different.len();
+    differences.extend((count > NAMED).then(|| format!("and {} more: --json lists them all", count - NAMED)));
+    let verdict = match (count, all.warnings.is_empty()) {
+        (0, true) => {
+            format!("PASSED. Nothing is missing. Finish with `hayloft bucket origin remove {bucket} --yes`.")
+        }
+        (0, false) => {
+            "PASSED, except for what the warnings name. Read them before you remove the origin.".into()
+        }
+        _ => "FAILED. Keep the old store.".to_owned(),
+    };
+    let text = format!(
+        "{} objects are equal on both sides, {} were changed or deleted here, {} are here only.\n{}{}\nVerdict: {verdict}\n",
+        all.same,
+        all.newer,
+        all.only_here,
+        section("Differences", &differences),
+        section("Warnings", &all.warnings),
     );
-    let lacks = all.missing.iter().map(|key| format!("{key}: is missing here"));
-    for difference in lacks.chain(all.different.iter().cloned()).take(NAMED) {
-        let _ = writeln!(text, "- {}", shown(&difference));
-    }
-    let wrong = all.missing.len() + all.different.len();
-    let refusal = (wrong > 0).then(|| format!("{wrong} objects lack or differ"));
-    if wrong == 0 {
-        let _ = writeln!(
-            text,
-            "Nothing is missing: `hayloft bucket origin remove {bucket} --yes` lets go of the old store."
-        );
-    }
+    let refusal = (count > 0).then(|| format!("{count} objects or versions are missing or differ"));
     Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
 }
 
 pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::Result<Report> {
     let (_, info) = find_bucket(client, &options.bucket).await?;
     let to = options.store.read(&options.bucket)?;
-    let mut sum = ExportedObjects::default();
+    let (client, mut sum, mut warnings) =
+        (client.without_timeout(), ExportedObjects::default(), BTreeSet::new());
     loop {
         let mut request = ExportObjects {
             bucket_id: info.id,
@@ -223,6 +275,12 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             round.bytes += page.bytes;
             round.deleted += page.deleted;
             round.same += page.same;
+            for warning in page.warnings {
+                // With --follow there is no final report to put it in.
+                if warnings.insert(warning.clone()) && options.follow {
+                    eprintln!("Warning: {}", shown(&warning));
+                }
+            }
             request.after = advance(&mut cursors, page.next)?;
             if request.after.is_none() {
                 break;
@@ -241,7 +299,8 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             tokio::time::sleep(PAUSE).await;
         }
     }
-    let mut text = line(&sum, options.yes);
+    let mut text = line(&sum, options.yes) + &section("Warnings", &warnings);
+    sum.warnings.extend(warnings);
     if !options.yes {
         text += "Nothing is done yet: repeat the command with --yes to do it.\n";
     }
@@ -259,13 +318,13 @@ fn line(done: &ExportedObjects, is_done: bool) -> String {
     )
 }
 
-/// What a bucket would be filled from, for who takes over a whole store.
+/// Sets a bucket's origin for `hayloft import`.
 pub(super) async fn fill(
     client: &Client,
     bucket_id: hayloft_common::id::BucketId,
     origin: OtherStore,
 ) -> anyhow::Result<Value> {
-    let body = SetBucketOrigin { bucket_id, origin };
+    let body = SetBucketOrigin { bucket_id, origin, dry_run: false };
     Ok(client.post(Endpoint::SetBucketOrigin, &[], &body).await?)
 }
 
@@ -274,13 +333,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_shown_how_far_it_is() {
+    fn status_shows_progress_and_escapes_failures() {
         let origin = json!({
             "origin": {"endpoint": "http://old:9000", "region": "r", "bucket": "b", "accessKeyId": "k"},
             "filled": false, "objects": 12, "bytes": 3_000_000, "gateways": 2, "failures": ["a\u{1b}: no"],
         });
         let text = show(&serde_json::from_value(origin).unwrap());
-        assert!(text.contains("Fetched:        12 objects, 3.0 MB\n"), "{text}");
+        assert!(text.contains("Fetched:      12 objects, 3.0 MB\n"), "{text}");
         assert!(text.contains("- a\\u{1b}: no\n"), "{text}");
     }
 }

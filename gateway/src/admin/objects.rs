@@ -95,7 +95,7 @@ impl Admin {
     pub(super) async fn inspect_object(&self, call: &Call) -> Result<Value, AdminError> {
         let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
         let bucket = self.stored_bucket(id).await?;
-        let head = self.gateway.objects.head(&bucket, key, None).await?;
+        let head = self.gateway.overlay.head(&bucket, key, None, None).await?;
         let (version, mut offset) = (&head.version, 0);
         let data = version.detail.as_ref().map(|detail| &detail.data);
         let mut block = |entry: &BlockEntry| {

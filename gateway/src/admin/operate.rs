@@ -213,7 +213,7 @@ impl Admin {
             out.blocks_purged += 1;
             for (version, owner) in references {
                 out.block_refs_purged += 1;
-                match self.gateway.objects.purge_version(version, &owner).await? {
+                match self.gateway.overlay.purge_version(version, &owner).await? {
                     PurgedVersion::Object => {
                         out.objects_deleted += 1;
                         out.versions_deleted += 1;

@@ -284,8 +284,8 @@ impl Decision {
         // its ACL could allow.
         let wish = Wish { key: request.requester.key_id(), action: request.action.name, object: None };
         if request.action.right.is_in(self.standing.given) || self.standing.rules.policy_could_allow(&wish) {
-            gateway.objects.have(&bucket, key).await?;
-        } else if gateway.objects.is_only_in_origin(&bucket, key).await? {
+            gateway.overlay.copy_up(&bucket, key).await?;
+        } else if gateway.overlay.is_only_in_origin(&bucket, key).await? {
             return Ok(());
         }
         match gateway.objects.head_version(&bucket, key, self.version, None).await {
@@ -296,11 +296,11 @@ impl Decision {
         Ok(())
     }
 
-    /// Lets the object's ACL decide, unless the operation will do that. An origin is never asked: its objects have no ACL here.
+    /// Lets the object's ACL decide, unless the operation will do that. An origin is never asked for a caller who has no other right.
     async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> Result<(), DomainError> {
         let (bucket, key) = (&self.standing.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();
-        if gateway.objects.is_only_in_origin(bucket, key).await? {
+        if gateway.overlay.is_only_in_origin(bucket, key).await? {
             return Err(denied());
         }
         if request.checks_object {

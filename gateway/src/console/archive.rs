@@ -107,7 +107,7 @@ async fn open(gateway: &Gateway, listing: &Permit, key: &str) -> Result<Option<O
         }
         Err(NotAuthorized::Failed(error)) => return Err(error),
     };
-    match gateway.objects.open(permit.bucket(), key, None).await {
+    match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
         Ok(open) => Ok(permit.check_object(open.head.headers()).is_ok().then_some(open)),
         Err(DomainError::NoSuchKey { .. }) => Ok(None),
         Err(error) => Err(error),
@@ -131,7 +131,7 @@ async fn write(
     loop {
         let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
         listing.confirm(gateway).await.map_err(DomainError::from)?;
-        let page = gateway.objects.list(bucket, list).await?;
+        let page = gateway.overlay.list(bucket, list).await?;
         for listed in page.entries {
             let Listed::Entry(entry) = listed else { continue };
             let Some(open) = open(gateway, listing, &entry.key).await? else { continue };

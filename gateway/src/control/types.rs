@@ -34,6 +34,20 @@ pub struct Bucket {
 }
 
 impl Bucket {
+    /// A bucket for the cluster's own items. It has no row and no name, so clients cannot reach it.
+    pub(crate) fn system(id: BucketId) -> Self {
+        let row = BucketRow {
+            id,
+            created_ms: 0,
+            index_shards: 1,
+            deleted: false,
+            aliases: [].into(),
+            monotonic_reads: hayloft_common::crdt::Lww::default(),
+            quotas: hayloft_common::crdt::Lww::default(),
+        };
+        Self { name: String::new(), row }
+    }
+
     pub fn id(&self) -> BucketId {
         self.row.id
     }

@@ -1,6 +1,7 @@
 //! Requests to other servers, over the network seam: HTTP/1.1, plain or over TLS, on connections that are kept for the next.
 
 use super::body::ResponseBody;
+use super::trust::{self, InvalidCertificates};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::env::{BoxStream as Stream, Env};
@@ -14,14 +15,17 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 const CONNECTING: Duration = Duration::from_secs(10);
-/// For the head of an answer, and for each piece of its body. Stores may think long before they answer.
-const ANSWERING: Duration = Duration::from_mins(1);
+/// A request fails after this long without progress in either direction. Stores may take long before they answer.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// A request's body is handed to the connection in pieces of at most this size, so that progress shows on a slow link too.
+const PIECE: usize = 64 << 10;
 /// Connections to one server that are kept, and for how long. Most servers close theirs after a minute.
 const KEPT: usize = 64;
 const KEPT_FOR: Duration = Duration::from_secs(25);
@@ -74,7 +78,7 @@ impl Remote {
 pub enum ClientError {
     #[error("{host} can't be reached: {reason}")]
     Unreachable { host: String, reason: String },
-    #[error("{host} did not answer within {} s", ANSWERING.as_secs())]
+    #[error("{host} did not answer within {} s", STALL_TIMEOUT.as_secs())]
     Silent { host: String },
     #[error("the connection to {host} broke: {reason}")]
     Broken { host: String, reason: String },
@@ -91,6 +95,8 @@ type Idle = Mutex<BTreeMap<Remote, Vec<(Duration, Sender)>>>;
 pub struct Client {
     env: Env,
     idle: Arc<Idle>,
+    /// `None`: the machine's authorities are trusted.
+    tls: Option<Arc<ClientConfig>>,
 }
 
 /// Trusts whom the machine trusts.
@@ -118,9 +124,27 @@ fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
     Some(copy)
 }
 
+/// The same body, which sets `has_progressed` whenever the connection takes a piece of it.
+fn watched(body: ResponseBody, has_progressed: Arc<AtomicBool>) -> ResponseBody {
+    let ResponseBody::Stream { stream, left } = body else { return body };
+    let split = |piece: io::Result<Bytes>| {
+        stream::iter(match piece {
+            Ok(bytes) => bytes.chunks(PIECE).map(|chunk| Ok(bytes.slice_ref(chunk))).collect(),
+            Err(error) => vec![Err(error)],
+        })
+    };
+    let stream = stream.flat_map(split).inspect(move |_| has_progressed.store(true, Ordering::Relaxed));
+    ResponseBody::Stream { stream: stream.boxed(), left }
+}
+
 impl Client {
     pub fn new(env: Env) -> Self {
-        Self { env, idle: Arc::default() }
+        Self { env, idle: Arc::default(), tls: None }
+    }
+
+    /// A client that trusts these PEM certificates and no others.
+    pub fn trusting(env: Env, pem: &str) -> Result<Self, InvalidCertificates> {
+        Ok(Self { tls: Some(Arc::new(trust::config(pem)?)), ..Self::new(env) })
     }
 
     /// Sends a request, whose URI is a path with its query. A server may close a connection just when it is used again: what can be
@@ -143,19 +167,24 @@ impl Client {
                 // It must get through at once: on a connection that is surely open.
                 break;
             };
-            match timeout(ANSWERING, sender.send_request(request)).await {
+            match timeout(STALL_TIMEOUT, sender.send_request(request)).await {
                 Ok(Ok(response)) => return Ok(self.received(remote, sender, response)),
                 Ok(Err(_)) => request = again,
                 Err(_) => return Err(ClientError::Silent { host: remote.host.clone() }),
             }
         }
         let mut sender = self.connect(remote).await?;
-        match timeout(ANSWERING, sender.send_request(request)).await {
-            Ok(Ok(response)) => Ok(self.received(remote, sender, response)),
-            Ok(Err(error)) => {
-                Err(ClientError::Broken { host: remote.host.clone(), reason: error.to_string() })
+        let has_progressed = Arc::new(AtomicBool::new(false));
+        let request = request.map(|body| watched(body, has_progressed.clone()));
+        let mut response = Box::pin(sender.send_request(request));
+        let host = remote.host.clone();
+        loop {
+            match timeout(STALL_TIMEOUT, &mut response).await {
+                Ok(Ok(response)) => return Ok(self.received(remote, sender, response)),
+                Ok(Err(error)) => return Err(ClientError::Broken { host, reason: error.to_string() }),
+                Err(_) if has_progressed.swap(false, Ordering::Relaxed) => {}
+                Err(_) => return Err(ClientError::Silent { host }),
             }
-            Err(_) => Err(ClientError::Silent { host: remote.host.clone() }),
         }
     }
 
@@ -173,7 +202,9 @@ impl Client {
             let stream: Stream = if remote.tls {
                 let name = remote.name().trim_matches(['[', ']']).to_owned();
                 let name = ServerName::try_from(name).map_err(|e| e.to_string())?;
-                let connected = TlsConnector::from(TLS.clone()).connect(name, stream).await;
+                let connected = TlsConnector::from(self.tls.clone().unwrap_or_else(|| TLS.clone()))
+                    .connect(name, stream)
+                    .await;
                 Box::new(connected.map_err(|e| e.to_string())?)
             } else {
                 stream
@@ -199,7 +230,7 @@ impl Client {
                 let (env, idle, remote) = (env.clone(), idle.clone(), remote.clone());
                 async move {
                     let (mut body, sender) = state?;
-                    match timeout(ANSWERING, body.frame()).await {
+                    match timeout(STALL_TIMEOUT, body.frame()).await {
                         Ok(None) => {
                             let mut idle = idle.lock();
                             let kept = idle.entry(remote).or_default();

@@ -18,4 +18,5 @@ pub mod query;
 pub mod range;
 pub mod server;
 pub mod tls;
+mod trust;
 pub mod vhost;

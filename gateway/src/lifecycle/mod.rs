@@ -12,7 +12,7 @@ pub use pace::Answered;
 
 use crate::domain::{
     Bucket, DomainError, Gateway, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart,
-    VersionEntry, VersionStart,
+    VersionEntry, VersionKind, VersionStart,
 };
 use crate::s3::tags_of;
 use ages::{Ages, Place};
@@ -213,8 +213,9 @@ impl Round<'_> {
 
     /// False if something keeps it.
     async fn remove_old(&self, (entry, place): Seen) -> Result<bool, DomainError> {
-        let old_only = place != Place::LoneMarker;
-        match self.gateway.objects.expire_version(&self.bucket, &entry.key, entry.name, old_only).await {
+        let only =
+            if place == Place::LoneMarker { VersionKind::DeleteMarker } else { VersionKind::Noncurrent };
+        match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, only).await {
             Err(DomainError::Locked { .. }) => Ok(false),
             done => done.map(|()| true),
         }

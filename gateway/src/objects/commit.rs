@@ -5,6 +5,7 @@
 //! an earlier try: one that took it and then saw a newer row has begun to remove that version's references.
 
 use super::displace::{id_written, is_in_place, kept_row};
+use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, read_object};
 use super::types::{PutDone, VersionName};
 use super::{Objects, checksums};
@@ -25,13 +26,6 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
 use std::sync::Arc;
 
-/// What an object keeps that was stored elsewhere before: clients compare it.
-#[derive(Clone, Debug)]
-pub(crate) struct Arrived {
-    pub(crate) etag: String,
-    pub(crate) modified_ms: u64,
-}
-
 /// A version about to be committed.
 pub(crate) struct NewVersion {
     pub(crate) bucket: Arc<Bucket>,
@@ -44,8 +38,7 @@ pub(crate) struct NewVersion {
     pub(crate) parts: Vec<PartEntry>,
     pub(crate) content: Content,
     pub(crate) keeps: Keeps,
-    /// If it was stored elsewhere before.
-    pub(crate) arrived: Option<Arrived>,
+    pub(crate) import: Option<Import>,
 }
 
 /// How a version's row is to be written.
@@ -73,8 +66,7 @@ struct Prepared<'a> {
     /// Blocks that are stored, if the version has any.
     referred: Option<Referred>,
     keeps: Keeps,
-    /// It may not be written over anything, nor where something was deleted.
-    is_first: bool,
+    guard: Option<Arc<dyn ImportGuard>>,
 }
 
 impl Prepared<'_> {
@@ -110,17 +102,16 @@ impl Objects {
             parts,
             content,
             keeps,
-            arrived,
+            import,
         } = new;
-        let is_first = arrived.is_some();
         let (data, referred, whole) = match content {
             Content::Inline(bytes) => (ObjectData::Inline(bytes), None, None),
             Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
             Content::Whole(sealed) => (data_of(vec![sealed.entry]), None, Some(sealed)),
         };
-        let (etag, modified_ms) = match arrived {
-            Some(arrived) => (arrived.etag, arrived.modified_ms),
-            None => (etag, self.rows.env.wall_millis()),
+        let (etag, modified_ms, guard) = match import {
+            Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
+            None => (etag, self.rows.env.wall_millis(), None),
         };
         let stored = checksums::store_in_object(checksum.as_ref(), &mut headers);
         let detail = ObjectDetail { headers, checksum: stored, parts, data };
@@ -134,7 +125,7 @@ impl Objects {
         };
         let owner = owner(&bucket, &key);
         let (bucket, key) = (&*bucket, &*key);
-        let mut prepared = Prepared { bucket, key, owner, version, referred, keeps, is_first };
+        let mut prepared = Prepared { bucket, key, owner, version, referred, keeps, guard };
         let mut write = write;
         if let Some(sealed) = whole {
             if self.commit_whole(&prepared, &mut write, &sealed, &others).await? {
@@ -288,11 +279,14 @@ impl Objects {
             if write.ready().await? {
                 return self.committed(prepared, &write, &tries).await;
             }
-            if prepared.is_first && write.row().is_some() {
-                if !write.give_up().await? {
-                    continue;
+            if let Some(guard) = &prepared.guard {
+                let allowed = guard.allows().await;
+                if !matches!(allowed, Ok(true)) {
+                    if !write.give_up().await? {
+                        continue;
+                    }
+                    return allowed.and(Err(DomainError::PreconditionFailed { condition: "If-None-Match" }));
                 }
-                return Err(DomainError::PreconditionFailed { condition: "If-None-Match" });
             }
             let displaced = self.take_place(prepared, &write).await?;
             let (stamp, etag) = (write.stamp(), prepared.version.etag.clone());

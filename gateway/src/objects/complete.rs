@@ -12,7 +12,8 @@
 //! 1 R (2 if a part has a manifest of its own).
 //! Memory: 36 bytes a block.
 
-use super::commit::{Arrived, NewVersion, Write};
+use super::commit::{NewVersion, Write};
+use super::import::Import;
 use super::known_parts::KnownPart;
 use super::parts::USUAL_CHECKSUM;
 use super::row::{check_key, owner};
@@ -242,9 +243,6 @@ impl Objects {
         complete: CompleteUpload,
         condition: Option<impl Into<Condition> + Send>,
     ) -> Result<PutDone, DomainError> {
-        if condition.is_some() {
-            self.have(&complete.target.bucket, &complete.target.key).await?;
-        }
         let refused = match self.try_complete(&complete, condition.map(Into::into), None).await {
             Err(
                 error @ (DomainError::PreconditionFailed { .. }
@@ -257,12 +255,11 @@ impl Objects {
         self.made(&complete).await?.ok_or(refused)
     }
 
-    /// `arrived`: the object was stored elsewhere before.
     pub(super) async fn try_complete(
         &self,
         complete: &CompleteUpload,
         condition: Option<Condition>,
-        arrived: Option<Arrived>,
+        import: Option<Import>,
     ) -> Result<PutDone, DomainError> {
         let target = &complete.target;
         check_key(&target.key)?;
@@ -308,7 +305,7 @@ impl Objects {
             parts: assembly.entries,
             content: Content::Blocks(referred),
             keeps,
-            arrived,
+            import,
         };
         let write = conditional.map_or(Write::Plain(floor), |write| Write::If(Box::new(write)));
         let fresh = || version_of(target.upload, self.rows.env.random_u64());

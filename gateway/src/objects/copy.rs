@@ -5,6 +5,7 @@
 
 use super::Objects;
 use super::commit::NewVersion;
+use super::import::IMPORTED;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
@@ -46,9 +47,6 @@ impl Objects {
         condition: Option<impl Into<Condition> + Send>,
     ) -> Result<PutDone, DomainError> {
         check_key(&copy.key)?;
-        if condition.is_some() {
-            self.have(&copy.bucket, &copy.key).await?;
-        }
         let _room = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
         let keeps = self.control.keeps(copy.bucket.id()).await?;
         // Before the condition is looked at: the id is to be older than the write.
@@ -65,18 +63,20 @@ impl Objects {
                 part.checksum = None;
             }
         }
+        let mut headers = copy.headers.unwrap_or_else(|| from.headers.clone());
+        headers.retain(|(name, _)| name != IMPORTED);
         let new = NewVersion {
             bucket: copy.bucket,
             key: copy.key,
             version,
-            headers: copy.headers.unwrap_or_else(|| from.headers.clone()),
+            headers,
             size: source.version.size,
             etag: source.version.etag.clone(),
             checksum,
             parts,
             content,
             keeps,
-            arrived: None,
+            import: None,
         };
         self.commit(new, write.into(), || self.new_version_in(keeps), |_| Vec::new()).await
     }

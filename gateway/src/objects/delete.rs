@@ -5,7 +5,7 @@ use super::Objects;
 use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_place, kept_row};
 use super::row::{check_key, object_row, read_object};
-use super::types::{DeleteOutcome, Deleted, Deletion, VersionName};
+use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::limits::{FAN_OUT, MAX_OUTDATED_TRIES};
@@ -54,12 +54,9 @@ impl Objects {
     /// Deletes an object, or one version of it for good.
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
         check_key(&deletion.key)?;
-        if deletion.condition.is_some() {
-            self.have(bucket, &deletion.key).await?;
-        }
         let keeps = self.control.keeps(bucket.id()).await?;
         if let (Keeps::Versions | Keeps::Null, Some(name)) = (keeps, deletion.version) {
-            return self.remove_version(bucket, name, &deletion, false).await;
+            return self.remove_version(bucket, name, &deletion, VersionKind::Any).await;
         }
         let Deletion { key, version, condition, .. } = deletion;
         match (keeps, version) {

@@ -3,7 +3,7 @@
 use super::Objects;
 use super::displace::{if_locked, kept_row};
 use super::row::{object_row, read_object};
-use super::types::{Deleted, Deletion, VersionName};
+use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{born, is_named, slot_of, write_rows};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
@@ -19,6 +19,16 @@ struct Removal {
     /// Of a delete marker.
     is_marker: bool,
     is_latest: bool,
+}
+
+impl Removal {
+    fn is_of(&self, kind: VersionKind) -> bool {
+        match kind {
+            VersionKind::Any => true,
+            VersionKind::Noncurrent => !self.is_latest,
+            VersionKind::DeleteMarker => self.is_marker,
+        }
+    }
 }
 
 /// Refuses what would delete a version that is locked.
@@ -43,13 +53,13 @@ impl Objects {
     }
 
     /// Deletes a version, or a delete marker, for good, unless it is locked. If it was the latest, the one before takes its
-    /// place; with `old_only` it then stays. 3 R, or 4.
+    /// place. It stays if it is not of the kind `only`. 3 R, or 4.
     pub(super) async fn remove_version(
         &self,
         bucket: &Bucket,
         name: VersionName,
         deletion: &Deletion,
-        old_only: bool,
+        only: VersionKind,
     ) -> Result<Deleted, DomainError> {
         let mut write = self.rows.write_over(read_object(bucket, &deletion.key), &deletion.key).await?;
         let mut deleted = Deleted::default();
@@ -84,7 +94,7 @@ impl Objects {
                     self.end_governance(bucket, &deletion.key, name).await?;
                     write = self.rows.write_over(read_object(bucket, &deletion.key), &deletion.key).await?;
                 }
-                Ok(removal) if !(old_only && removal.is_latest) => {
+                Ok(removal) if removal.is_of(only) => {
                     deleted.marker = removal.is_marker.then_some(name);
                     if write_rows(&mut write, &removal.rows).await? {
                         return Ok(deleted);

@@ -86,7 +86,7 @@ impl Objects {
         }
         let ended = |stamp| {
             let ended = |slot: &Slot| kept_row(bucket, key, *slot, stamp, ObjectState::Tombstone);
-            Ok(slots.iter().map(ended).collect())
+            slots.iter().map(ended).collect()
         };
         match self.write_beside(bucket, key, ended).await {
             // A version that is born locked stays, also if it is one too many: the write is done.
@@ -95,12 +95,12 @@ impl Objects {
         }
     }
 
-    /// Writes rows of versions; what is the object stays it. If `make` refuses to make them for a stamp, nothing is written.
-    pub(super) async fn write_beside(
+    /// Writes rows of noncurrent versions, and leaves the current object as it is.
+    async fn write_beside(
         &self,
         bucket: &Bucket,
         key: &str,
-        make: impl Fn(Stamp) -> Result<Vec<ObjectRow>, DomainError> + Send + Sync,
+        make: impl Fn(Stamp) -> Vec<ObjectRow> + Send + Sync,
     ) -> Result<(), DomainError> {
         let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
         for _ in 0..MAX_OUTDATED_TRIES {
@@ -108,14 +108,9 @@ impl Objects {
                 return Ok(());
             }
             let stamp = write.stamp();
-            let made = match make(stamp) {
-                Ok(made) => made,
-                Err(_) if !write.give_up().await? => continue,
-                Err(error) => return Err(error),
-            };
             let object = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
             let rows: Vec<ObjectRow> =
-                iter::once(object_row(bucket, key, stamp, object)).chain(made).collect();
+                iter::once(object_row(bucket, key, stamp, object)).chain(make(stamp)).collect();
             if write_rows(&mut write, &rows).await? {
                 return Ok(());
             }

@@ -2,7 +2,7 @@
 
 use super::Objects;
 use super::delete_version::check_lock;
-use super::types::{Deletion, VersionEntry, VersionName};
+use super::types::{Deletion, VersionEntry, VersionKind, VersionName};
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::rows::all;
@@ -70,16 +70,16 @@ impl Objects {
         Ok(deleted.into_iter().filter(|deleted| *deleted).count() as u64)
     }
 
-    /// Deletes a version for good; with `old_only` unless it has become the object again. 3 R, or 4.
+    /// Deletes a version for good, if it is still of that kind. 3 R, or 4.
     pub async fn expire_version(
         &self,
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-        old_only: bool,
+        only: VersionKind,
     ) -> Result<(), DomainError> {
         let deletion = Deletion { key: key.to_owned(), version: Some(name), ..Deletion::default() };
-        self.remove_version(bucket, name, &deletion, old_only).await.map(drop)
+        self.remove_version(bucket, name, &deletion, only).await.map(drop)
     }
 
     /// Puts a tombstone in the place of an object that keeps no versions, if it still has this one. 2 R.

@@ -18,39 +18,39 @@ use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Reads a range of an object that is not here.
-type Elsewhere = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> + Send>;
+/// Reads a range of an object that is not stored here.
+type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> + Send>;
+
+enum Source {
+    Stored { blocks: Arc<Blocks>, prefetched: Option<Fetch> },
+    External(ExternalReader),
+}
 
 /// An object opened for reading: its head, and then any range of its bytes.
 pub struct OpenObject {
     pub head: ObjectHead,
-    blocks: Arc<Blocks>,
-    prefetched: Option<Fetch>,
-    /// If it is not here yet.
-    elsewhere: Option<Elsewhere>,
+    source: Source,
 }
 
 impl OpenObject {
     pub(super) fn of(head: ObjectHead, blocks: Arc<Blocks>) -> Self {
-        Self { head, blocks, prefetched: None, elsewhere: None }
+        Self { head, source: Source::Stored { blocks, prefetched: None } }
     }
 
-    pub(super) fn elsewhere(head: ObjectHead, blocks: Arc<Blocks>, elsewhere: Elsewhere) -> Self {
-        Self { elsewhere: Some(elsewhere), ..Self::of(head, blocks) }
+    pub(crate) fn external(head: ObjectHead, reader: ExternalReader) -> Self {
+        Self { head, source: Source::External(reader) }
     }
 
     /// The bytes of `range` (of the whole object; cut at its size), verified. Fails only when every copy of a block
     /// is missing, damaged or out of reach; then the stream ends with the error.
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> {
         let range = range.start..range.end.min(self.head.version.size);
-        if let Some(elsewhere) = self.elsewhere {
-            return elsewhere(range);
-        }
-        match &self.head.version.detail {
-            Some(detail) => {
-                read::read(self.blocks, self.head.version.id, &detail.data, range, self.prefetched)
+        match (self.source, &self.head.version.detail) {
+            (Source::External(reader), _) => reader(range),
+            (Source::Stored { blocks, prefetched }, Some(detail)) => {
+                read::read(blocks, self.head.version.id, &detail.data, range, prefetched)
             }
-            None => Box::pin(futures::stream::empty()),
+            (Source::Stored { .. }, None) => Box::pin(futures::stream::empty()),
         }
     }
 }
@@ -119,14 +119,9 @@ impl Objects {
         } else {
             Box::pin(self.rows.repaired(reading, asked, &replies)).await?
         };
-        let head = match head_of(row, key, part) {
-            Err(error @ DomainError::NoSuchKey { .. }) => {
-                return Box::pin(self.open_elsewhere(bucket, key, part, wanted)).await?.ok_or(error);
-            }
-            head => head?,
-        };
+        let head = head_of(row, key, part)?;
         // A block is named by its hash: if the guess was stale, reading takes the prefetched one only if it is right.
-        Ok(OpenObject { prefetched, ..OpenObject::of(head, self.blocks.clone()) })
+        Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
     }
 
     fn prefetch(&self, row: &ObjectRow, part: Option<u16>, wanted: Range<u64>) -> Option<Fetch> {
@@ -152,11 +147,6 @@ impl Objects {
         part: Option<u16>,
     ) -> Result<ObjectHead, DomainError> {
         check_key(key)?;
-        match head_of(self.row(Reading::of(&bucket.row), bucket, key).await?, key, part) {
-            Err(error @ DomainError::NoSuchKey { .. }) => {
-                self.head_elsewhere(bucket, key).await?.ok_or(error)
-            }
-            head => head,
-        }
+        head_of(self.row(Reading::of(&bucket.row), bucket, key).await?, key, part)
     }
 }

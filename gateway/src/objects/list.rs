@@ -15,7 +15,6 @@
 //! Round trips: 1 for a page when nodes agree; one more where they disagree about a prefix; more where tombstones or
 //! nodes' page limits leave a page short.
 
-use super::list_both::start_of;
 use super::types::{
     Initiator, ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
 };
@@ -226,21 +225,23 @@ pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
 }
 
 impl Objects {
-    /// Objects in order of their keys' bytes.
-    pub async fn list(
+    /// As [`Objects::list`], but skips the empty pages that a run of tombstones causes, so the last name can serve as a cursor.
+    pub async fn list_nonempty(
         &self,
         bucket: &Bucket,
-        list: ListRequest,
+        mut list: ListRequest,
     ) -> Result<Listing<ObjectEntry>, DomainError> {
-        let list = ListRequest { start: start_of(list.start), ..list };
-        match self.origin(bucket).await? {
-            Some(origin) => self.list_both(bucket, origin, list).await,
-            None => self.list_stored(bucket, list).await,
+        loop {
+            let page = self.list(bucket, list.clone()).await?;
+            match page.next {
+                Some(token) if page.entries.is_empty() => list.start = ListStart::Token(token),
+                _ => return Ok(page),
+            }
         }
     }
 
-    /// Only what is here, also while the bucket is being filled.
-    pub async fn list_stored(
+    /// Objects in order of their keys' bytes.
+    pub async fn list(
         &self,
         bucket: &Bucket,
         list: ListRequest,

@@ -9,17 +9,13 @@ mod delete;
 mod delete_batch;
 mod delete_version;
 mod displace;
-mod earlier;
-mod elsewhere;
 mod expire;
 pub(crate) mod get;
 mod growth;
-mod in_flight;
+pub(crate) mod import;
 mod known_parts;
 mod list;
-mod list_both;
 mod list_versions;
-pub(crate) mod origin;
 pub(crate) mod parts;
 pub(crate) mod purge;
 mod put;
@@ -36,7 +32,7 @@ use crate::control::Control;
 use crate::control::cache::Aged;
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
-use crate::limits::{FETCHED_BESIDE, PART_MEMORY_BLOCKS, UPLOAD_SUMS_AGE};
+use crate::limits::{PART_MEMORY_BLOCKS, UPLOAD_SUMS_AGE};
 use crate::rows::Rows;
 use crate::rows::compare_and_set::ConditionalWrite;
 use crate::rows::precondition::Condition;
@@ -44,11 +40,9 @@ use crate::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{ChecksumKind, ObjectRow};
 use hayloft_proto::message::table::ReadRow;
-use in_flight::InFlight;
 use known_parts::KnownParts;
-use origin::Origins;
-use std::sync::{Arc, OnceLock};
-use tokio::sync::Semaphore;
+use std::sync::Arc;
+pub(crate) use version::born;
 
 /// The objects of all buckets. One for a gateway; clones are the same.
 #[derive(Clone)]
@@ -59,28 +53,13 @@ pub struct Objects {
     /// What open uploads said of their checksums; fixed for an upload's life.
     upload_sums: Arc<Aged<UploadId, Option<(ChecksumAlgorithm, ChecksumKind)>>>,
     parts: Arc<KnownParts>,
-    /// How other stores are reached, if buckets may be filled from them.
-    origins: Arc<OnceLock<Arc<dyn Origins>>>,
-    /// Objects that are fetched from there because a part of them was read.
-    fetching: Arc<Semaphore>,
-    in_flight: Arc<InFlight>,
 }
 
 impl Objects {
     pub(crate) fn new(rows: Arc<Rows>, blocks: Arc<Blocks>, control: Arc<Control>) -> Self {
         let upload_sums = Arc::new(Aged::new((blocks.config.control_entries, UPLOAD_SUMS_AGE)));
         let parts = Arc::new(KnownParts::new(PART_MEMORY_BLOCKS));
-        let fetching = Arc::new(Semaphore::new(FETCHED_BESIDE));
-        Self {
-            rows,
-            blocks,
-            control,
-            upload_sums,
-            parts,
-            origins: Arc::default(),
-            fetching,
-            in_flight: Arc::default(),
-        }
+        Self { rows, blocks, control, upload_sums, parts }
     }
 
     pub(crate) fn new_version(&self) -> VersionId {
@@ -104,6 +83,12 @@ impl Objects {
     ) -> Result<Option<ObjectRow>, DomainError> {
         let ReadRow { partition_key, sort_key, .. } = row::read_object(bucket, key);
         self.rows.read_as(reading, partition_key, sort_key).await
+    }
+
+    /// Whether an object is stored under the key.
+    pub(crate) async fn exists(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
+        row::check_key(key)?;
+        Ok(self.row(Reading::of(&bucket.row), bucket, key).await?.is_some_and(|row| row.live().is_some()))
     }
 
     /// Begins a write that depends on what is there: because of a condition, which fails it here if it does not hold, or because

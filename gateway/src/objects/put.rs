@@ -6,14 +6,15 @@
 //! behind the last byte (the condition is looked at meanwhile), 1 if it fails ([`crate::rows::compare_and_set`]).
 
 use super::Objects;
-use super::commit::{Arrived, NewVersion, Write};
+use super::commit::{NewVersion, Write};
+use super::import::Import;
 use super::row::{check_key, owner};
 use super::types::{PutDone, PutObject};
 use crate::blocks::body::Body;
 use crate::blocks::receive::{Target, receive};
 use crate::control::types::Keeps;
 use crate::error::DomainError;
-use crate::rows::precondition::{Condition, Precondition};
+use crate::rows::precondition::Condition;
 
 impl Objects {
     /// Stores an object. Nothing is visible of it, and the previous one stays, unless this answers success (or the
@@ -31,27 +32,13 @@ impl Objects {
         judge_first: bool,
         body: Body,
     ) -> Result<PutDone, DomainError> {
-        let condition = condition.map(Into::into);
-        if condition.is_some() {
-            self.have(&put.bucket, &put.key).await?;
-        }
-        self.put_as(put, None, condition, judge_first, body).await
+        self.put_as(put, None, condition.map(Into::into), judge_first, body).await
     }
 
-    /// Stores an object that comes from elsewhere, as it was there, if nothing is or was here under its key.
-    pub(super) async fn put_arrived(
+    pub(super) async fn put_as(
         &self,
         put: PutObject,
-        arrived: Arrived,
-        body: Body,
-    ) -> Result<PutDone, DomainError> {
-        self.put_as(put, Some(arrived), Some(Precondition::Absent.into()), false, body).await
-    }
-
-    async fn put_as(
-        &self,
-        put: PutObject,
-        arrived: Option<Arrived>,
+        import: Option<Import>,
         condition: Option<Condition>,
         judge_first: bool,
         body: Body,
@@ -106,7 +93,7 @@ impl Objects {
             parts: Vec::new(),
             content: received.content,
             keeps,
-            arrived,
+            import,
         };
         self.commit(new, write, || self.new_version_in(keeps), |_| Vec::new()).await
     }

@@ -4,6 +4,7 @@
 //! itself be taken back.
 
 use super::Objects;
+use super::import::IMPORTED;
 use super::types::{
     CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
 };
@@ -42,6 +43,7 @@ enum Outcome {
 fn restorable(head: &ObjectHead) -> Headers {
     let mut headers = head.headers().to_vec();
     Lock::default().set(&mut headers);
+    headers.retain(|(name, _)| name != IMPORTED);
     headers
 }
 

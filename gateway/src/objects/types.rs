@@ -152,6 +152,16 @@ pub enum Listed<T> {
     Prefix(String),
 }
 
+impl Listed<ObjectEntry> {
+    /// The key or the common prefix.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Entry(entry) => &entry.key,
+            Self::Prefix(prefix) => prefix,
+        }
+    }
+}
+
 /// A page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing<T> {
@@ -162,6 +172,14 @@ pub struct Listing<T> {
 }
 
 impl<T> Listing<T> {
+    /// The entries without the common prefixes.
+    pub fn items(&self) -> impl Iterator<Item = &T> {
+        self.entries.iter().filter_map(|listed| match listed {
+            Listed::Entry(entry) => Some(entry),
+            Listed::Prefix(_) => None,
+        })
+    }
+
     /// The last key or prefix of the page (v1's `NextMarker`), given how to name an entry.
     pub fn last_name(&self, key: impl Fn(&T) -> &str) -> Option<String> {
         self.entries.last().map(|e| match e {
@@ -327,6 +345,16 @@ pub struct Deletion {
     pub condition: Option<Condition>,
     /// Whether retention that may be ended before its time is to be ended.
     pub bypass: bool,
+}
+
+/// What a version must be at the moment it is deleted. It may have changed since it was listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VersionKind {
+    Any,
+    /// It has not become the latest again.
+    Noncurrent,
+    /// Without versioning, an object that replaces a delete marker has the same name, `null`.
+    DeleteMarker,
 }
 
 /// What became of one key of a delete of many.

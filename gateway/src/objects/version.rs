@@ -34,7 +34,7 @@ pub(super) fn is_named(version: &ObjectVersion, name: VersionName) -> bool {
 }
 
 /// Which place a version has among others: one that is not kept tells no more than its date.
-pub(super) fn born(version: &ObjectVersion) -> Stamp {
+pub(crate) fn born(version: &ObjectVersion) -> Stamp {
     let by_date = Stamp { micros: version.modified_ms.saturating_mul(1000), writer: 0 };
     version.id.born().unwrap_or(by_date)
 }
@@ -216,7 +216,6 @@ impl Objects {
         change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         check_key(key)?;
-        self.have(bucket, key).await?;
         let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
         let (mut took_effect, mut id) = (false, None);
         for _ in 0..MAX_OUTDATED_TRIES {

@@ -58,6 +58,7 @@ codes! {
     InvalidBucketName = 400,
     InvalidBucketState = 409,
     InvalidDigest = 400,
+    InvalidObjectState = 403,
     InvalidPart = 400,
     InvalidPartNumber = 416,
     InvalidPartOrder = 400,
@@ -287,7 +288,13 @@ impl From<DomainError> for S3Error {
                 tracing::warn!(detail, "the storage nodes have no space left");
                 Self::new(Code::InsufficientStorage, "The storage nodes have no space left.")
             }
-            D::Overtaken | D::Origin { .. } => Self::new(Code::ServiceUnavailable, text),
+            D::Overtaken => Self::new(Code::ServiceUnavailable, text),
+            D::Origin { .. } => {
+                tracing::warn!(error = %text, "a request failed because of the bucket's origin");
+                let text = "The bucket is being migrated, and the old store cannot serve this request now. Please try again.";
+                Self::new(Code::ServiceUnavailable, text)
+            }
+            D::Archived { .. } => Self::new(Code::InvalidObjectState, text),
             D::PreconditionFailed { condition } => precondition_failed(condition),
             D::Conflict => Self::new(Code::ConditionalRequestConflict, text),
             // Not AWS's OperationAborted: an unconditional write may simply be tried again, and SDKs do.

@@ -23,11 +23,19 @@ const CONTENT: [&str; 6] = [
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
 /// The one kind of encryption by the server: by its disks.
 pub const AES256: &str = "AES256";
+/// The groups that an ACL can name.
+pub const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
+pub const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 /// The type of an object that was stored without one.
-const DEFAULT_TYPE: &str = "binary/octet-stream";
+pub const DEFAULT_TYPE: &str = "binary/octet-stream";
 
 /// The headers to store with an object.
 pub fn to_store(headers: &HeaderMap) -> S3Result<Headers> {
+    to_store_within(headers, MAX_USER_METADATA)
+}
+
+/// As [`to_store`], with another limit for the user's metadata.
+pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<Headers> {
     let mut out = Headers::new();
     for name in CONTENT {
         if let Some(value) = joined(headers, name)? {
@@ -49,11 +57,11 @@ pub fn to_store(headers: &HeaderMap) -> S3Result<Headers> {
         metadata += name.as_str().len() - "x-amz-meta-".len() + value.len();
         out.push((name.as_str().to_owned(), value));
     }
-    if metadata > MAX_USER_METADATA {
+    if metadata > max_metadata {
         let text = "Your metadata headers exceed the maximum allowed metadata size";
         return Err(S3Error::new(Code::MetadataTooLarge, text)
             .with("Size", metadata.to_string())
-            .with("MaxSizeAllowed", MAX_USER_METADATA.to_string()));
+            .with("MaxSizeAllowed", max_metadata.to_string()));
     }
     Ok(out)
 }

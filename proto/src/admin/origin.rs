@@ -1,11 +1,11 @@
-//! Buckets that are filled from another store while they are in use, and the way back (*ours*).
+//! Migration from another S3 store, and export to one (*ours*).
 
 use hayloft_common::id::BucketId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A bucket of another S3 store.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OtherStore {
     /// `https://HOST[:PORT]`
@@ -16,6 +16,15 @@ pub struct OtherStore {
     /// Never in answers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub secret_access_key: String,
+    /// Belongs to temporary credentials. Never in answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<String>,
+    /// Address the bucket as `BUCKET.HOST` instead of `HOST/BUCKET`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_host: bool,
+    /// PEM certificates to trust instead of the gateway machine's authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_certificates: Option<String>,
 }
 
 impl fmt::Debug for OtherStore {
@@ -34,6 +43,9 @@ impl fmt::Debug for OtherStore {
 pub struct SetBucketOrigin {
     pub bucket_id: BucketId,
     pub origin: OtherStore,
+    /// Only test the store and the key's permissions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// Answer of GetBucketOrigin, which takes `?id=`, and of SetBucketOrigin.
@@ -46,27 +58,36 @@ pub struct BucketOrigin {
     /// Fetched so far.
     pub objects: u64,
     pub bytes: u64,
-    /// Gateways that are at it.
+    /// Gateways that take part in the fill.
     pub gateways: usize,
     /// What could not be fetched, and why.
     pub failures: Vec<String>,
+    /// What cannot be copied, as found when the origin was set or last verified.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// When the last verification ended, if it passed.
+    #[serde(default)]
+    pub verified_at: Option<String>,
 }
 
-/// Request of RemoveBucketOrigin: the other store is not asked any more.
+/// Request of RemoveBucketOrigin. Unless a verification passed in the last hour, the call runs one and fails if it does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoveBucketOrigin {
     pub bucket_id: BucketId,
-    /// Also if not everything was fetched.
-    #[serde(default)]
+    /// Remove the origin without a verification. Objects that were not fetched disappear from the bucket.
+    #[serde(default, alias = "force")]
     pub incomplete: bool,
 }
 
-/// Request of VerifyBucketOrigin: compares some thousand objects. Ask again with `after` while the answer says `next`.
+/// Request of VerifyBucketOrigin: compares one page of objects. Repeat it with `after` while the answer has `next`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VerifyBucketOrigin {
     pub bucket_id: BucketId,
+    /// Also download each object from both sides and compare the contents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deep: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
 }
@@ -75,17 +96,34 @@ pub struct VerifyBucketOrigin {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Comparison {
-    /// Equal by size and ETag.
+    /// Equal in size, ETag, metadata, tags, ACL and lock.
     pub same: u64,
-    /// Written or deleted here since: that counts.
+    /// Written, changed or deleted here during the migration.
     pub newer: u64,
     pub only_here: u64,
-    /// Objects that lack here.
+    /// Objects and versions that are missing here.
     pub missing: Vec<String>,
     /// Objects that should be equal, and are not.
     pub different: Vec<String>,
+    /// What could not be compared or copied, on this page or an earlier one. It does not fail the verification.
+    pub warnings: Vec<String>,
+    /// The verdict of the whole verification, on its last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+impl Comparison {
+    /// Adds the next page.
+    pub fn add(&mut self, page: Self) {
+        self.same += page.same;
+        self.newer += page.newer;
+        self.only_here += page.only_here;
+        self.missing.extend(page.missing);
+        self.different.extend(page.different);
+        (self.warnings, self.passed, self.next) = (page.warnings, page.passed, page.next);
+    }
 }
 
 /// Request of ExportObjects: makes another bucket equal to this one, some hundred objects at a time.
@@ -112,6 +150,8 @@ pub struct ExportedObjects {
     pub bytes: u64,
     pub deleted: u64,
     pub same: u64,
+    /// What the other store does not get.
+    pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }

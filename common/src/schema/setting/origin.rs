@@ -1,11 +1,13 @@
-//! The store from which a bucket is being filled while it is in use. It holds a secret, so it is not among the settings that everybody
-//! who may look at a bucket is shown: it has endpoints of its own.
+//! The S3 bucket from which a bucket is being migrated. It holds a secret, so it has its own admin endpoints and is not shown with the
+//! other settings.
+//!
+//! Optional fields are stored only when they are set. A gateway of release 0.2 refuses an origin that has one, by the field's name.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Origin {
     /// The address of an S3 store: `https://example.org:9000`.
@@ -14,13 +16,25 @@ pub struct Origin {
     pub bucket: String,
     pub access_key_id: String,
     pub secret_access_key: String,
+    /// Belongs to temporary credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_token: Option<String>,
+    /// The bucket is named in the host name instead of the path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_host: bool,
+    /// PEM certificates that are trusted instead of the machine's authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_certificates: Option<String>,
     /// Everything has been fetched.
     #[serde(default)]
     pub is_filled: bool,
-    /// It is not asked any more; what is left of it here is being cleared away.
+    /// The origin was removed, and its delete markers and records are being cleaned up.
     #[serde(default)]
     pub is_left: bool,
 }
+
+/// Longest session token and CA bundle. Every gateway reads the setting once a second while the bucket is in use.
+const MAX_TEXT: usize = 32 << 10;
 
 impl fmt::Debug for Origin {
     /// Without the secret.
@@ -41,13 +55,19 @@ impl Setting for Origin {
         let missing = |what| Err(Refusal::Argument(format!("{what} is missing")));
         match self {
             Self { endpoint, .. } if !endpoint.contains("://") => {
-                Err(Refusal::Argument(format!("`{endpoint}` is no address of a store: write https://HOST")))
+                Err(Refusal::Argument(format!("`{endpoint}` is not a URL: write https://HOST")))
             }
             Self { bucket, .. } if bucket.is_empty() => missing("the bucket's name there"),
             Self { access_key_id, secret_access_key, .. }
                 if access_key_id.is_empty() || secret_access_key.is_empty() =>
             {
                 missing("an access key of the store")
+            }
+            Self { session_token, ca_certificates, .. }
+                if session_token.iter().chain(ca_certificates).any(|text| text.len() > MAX_TEXT) =>
+            {
+                let text = "the session token and the CA certificates may have 32 KiB each: give only the store's own CA";
+                Err(Refusal::Argument(text.into()))
             }
             _ => Ok(()),
         }
@@ -66,10 +86,11 @@ mod tests {
             bucket: "b".into(),
             access_key_id: "k".into(),
             secret_access_key: "hidden".into(),
-            is_filled: false,
-            is_left: false,
+            ..Origin::default()
         };
         assert_eq!(origin.check(), Ok(()));
+        let of_release_0_2 = r#"{"Endpoint":"https://old.example.org","Region":"us-east-1","Bucket":"b","AccessKeyId":"k","SecretAccessKey":"hidden","IsFilled":false,"IsLeft":false}"#;
+        assert_eq!(serde_json::to_string(&origin).unwrap(), of_release_0_2);
         assert!(!format!("{origin:?}").contains("hidden"));
         assert!(Origin { endpoint: "old.example.org".into(), ..origin.clone() }.check().is_err());
         assert!(Origin { bucket: String::new(), ..origin }.check().is_err());

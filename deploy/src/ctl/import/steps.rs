@@ -263,6 +263,7 @@ async fn fill(
             bucket: reader.bucket.clone(),
             access_key_id: reader.key.id.clone(),
             secret_access_key: reader.key.secret.clone(),
+            ..OtherStore::default()
         };
         match origin::fill(client, id, store).await {
             Ok(_) => return Ok(()),

@@ -8,7 +8,9 @@ use crate::auth::{AuthError, KeyLookup as _};
 use crate::domain::{Bucket, DomainError};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
-use crate::s3::headers::{ACL as HEADER, acl_of, text_of};
+use crate::s3::headers::{
+    ACL as HEADER, ALL_USERS as EVERYBODY, AUTHENTICATED_USERS as KEYS, acl_of, text_of,
+};
 use crate::s3::xml::{self, Element, XmlWriter};
 use hayloft_common::schema::Headers;
 use hayloft_common::schema::setting::{
@@ -19,8 +21,6 @@ use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
 
 const MAX_BODY: usize = 64 << 10;
-const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
-const KEYS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 const OWNER_FULL_CONTROL: &str = "bucket-owner-full-control";
 const OWNER_READ: &str = "bucket-owner-read";
 const USER: &str =
@@ -309,6 +309,8 @@ pub(in crate::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> S3Res
 }
 
 pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    // An origin doesn't send the ACL with the object.
+    cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
     let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
     let (acl, bucket_owner) = (acl_of(head.headers()), Owner::of_bucket(&cx).await?);

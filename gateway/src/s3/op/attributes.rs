@@ -40,7 +40,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
         max: number(&cx, "x-amz-max-parts")?
             .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
     };
-    let head = match cx.gateway.objects.head_version(&bucket, cx.object_key()?, name, None).await {
+    let head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, None).await {
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };

@@ -33,7 +33,7 @@ impl Context {
             permit.check_object(headers)?;
             change(headers)
         };
-        Ok(self.gateway.objects.change_headers(bucket, self.object_key()?, self.version(), checked).await?)
+        Ok(self.gateway.overlay.change_headers(bucket, self.object_key()?, self.version(), checked).await?)
     }
 
     /// The id of the caller's access key.
@@ -59,7 +59,8 @@ impl Context {
         bucket: &Bucket,
         id: VersionId,
     ) -> S3Result<()> {
-        if self.gateway.control.keeps(bucket.id()).await? != Keeps::Nothing {
+        // An object that is read through from an origin has no id yet.
+        if self.gateway.control.keeps(bucket.id()).await? != Keeps::Nothing && id != VersionId::default() {
             set(headers, "x-amz-version-id", &VersionName::of(id).to_string());
         }
         Ok(())

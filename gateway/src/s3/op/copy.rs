@@ -23,9 +23,8 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
     let permit = cx.authorize_source(&source).await?;
     super::check_owner(request, "x-amz-source-expected-bucket-owner")?;
     let head = async {
-        let objects = &cx.gateway.objects;
-        objects.have(permit.bucket(), &source.key).await?;
-        objects.head_version(permit.bucket(), &source.key, permit.version(), None).await
+        cx.gateway.overlay.copy_up(permit.bucket(), &source.key).await?;
+        cx.gateway.objects.head_version(permit.bucket(), &source.key, permit.version(), None).await
     };
     let head = head.await.map_err(|error| {
         let error = match error {
@@ -88,7 +87,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let copy = CopyObject { bucket, key, headers: Some(stored), checksum: algorithm };
-    let done = cx.gateway.objects.copy_if(&head, copy, condition).await?;
+    let done = cx.gateway.overlay.copy_if(&head, copy, condition).await?;
     let mut xml = XmlWriter::with_root("CopyObjectResult");
     xml.text("LastModified", &date::iso(done.modified_ms)).etag(&done.etag);
     let parts = head.version.detail.as_ref().map_or(0, |d| d.parts.len());

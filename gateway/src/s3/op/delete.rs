@@ -15,7 +15,7 @@ pub(in crate::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
     let key = cx.object_key()?;
     let deletion =
         Deletion { key: key.to_owned(), version, condition, bypass: lock::bypasses(&cx, cx.permit()?)? };
-    let deleted = cx.gateway.objects.remove(&bucket, deletion).await?;
+    let deleted = cx.gateway.overlay.remove(&bucket, deletion).await?;
     let mut response = empty(StatusCode::NO_CONTENT);
     if deleted.marker.is_some() {
         set(response.headers_mut(), "x-amz-delete-marker", "true");
@@ -40,7 +40,7 @@ pub(in crate::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3Resul
         }
     }
     let mut xml = XmlWriter::with_root("DeleteResult");
-    for (outcome, permit) in cx.gateway.objects.remove_many(&bucket, allowed).await.iter().zip(&permits) {
+    for (outcome, permit) in cx.gateway.overlay.remove_many(&bucket, allowed).await.iter().zip(&permits) {
         write_outcome(&mut xml, outcome, permit, batch.quiet);
     }
     for (key, version, error) in refused {

@@ -28,7 +28,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
     };
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
     let open = match cx.version() {
-        None => objects.open_at(&bucket, key, part, wanted).await,
+        None => cx.gateway.overlay.open(&bucket, key, part, wanted).await,
         Some(name) => Box::pin(objects.open_version(&bucket, key, name, part)).await,
     };
     let open = match open {
@@ -58,7 +58,7 @@ pub fn answer_read(headers: &HeaderMap, query: &Query, open: OpenObject) -> S3Re
 pub(in crate::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let part = prepare(&cx)?;
     let name = cx.version();
-    let head = match cx.gateway.objects.head_version(&bucket, cx.object_key()?, name, part).await {
+    let head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, part).await {
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };

@@ -111,10 +111,9 @@ impl Page {
 
 /// The objects of a bucket, or of a snapshot.
 async fn objects(cx: &Context, bucket: &Bucket, list: ListRequest) -> S3Result<Listing<ObjectEntry>> {
-    let objects = &cx.gateway.objects;
     Ok(match cx.snapshot {
-        None => objects.list(bucket, list).await?,
-        Some(at_ms) => objects.list_at(bucket, list, at_ms).await?,
+        None => cx.gateway.overlay.list(bucket, list).await?,
+        Some(at_ms) => cx.gateway.objects.list_at(bucket, list, at_ms).await?,
     })
 }
 

@@ -91,7 +91,7 @@ fn wanted(cx: &Context) -> Lock {
 
 async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
     check_bucket(cx, bucket).await?;
-    let head = cx.gateway.objects.head_version(bucket, cx.object_key()?, cx.version(), None).await?;
+    let head = cx.gateway.overlay.head(bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
     Ok(Lock::of(head.headers()))
 }

@@ -153,7 +153,7 @@ pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3R
     let upload = CompleteUpload { target, parts, checksum: expected, size };
     let UploadRef { bucket, key, .. } = upload.target.clone();
     let rules = lifecycle::of(&cx.gateway, &bucket).await?;
-    let done = cx.gateway.objects.complete_upload_if(upload, condition).await?;
+    let done = cx.gateway.overlay.complete_upload_if(upload, condition).await?;
     let mut xml = XmlWriter::with_root("CompleteMultipartUploadResult");
     xml.text("Location", &cx.request.url).text("Bucket", &cx.request.bucket).text("Key", &key);
     xml.etag(&done.etag);

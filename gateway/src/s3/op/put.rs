@@ -45,7 +45,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let put = PutObject { bucket, key, headers: stored, checks };
     let gateway = cx.gateway.clone();
-    let store = |body| gateway.objects.put_if(put, condition, waits, body);
+    let store = |body| gateway.overlay.put_if(put, condition, waits, body);
     let done = with_body(cx, length, trailer, store).await?;
     let mut response = empty(StatusCode::OK);
     set_etag(response.headers_mut(), &done.etag);

@@ -44,7 +44,7 @@ pub(super) async fn copy(
 
 pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     // An origin doesn't send tags with the object.
-    cx.gateway.objects.have(&bucket, cx.object_key()?).await?;
+    cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
     let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
     let mut tags = tags_of(head.headers());

@@ -3,28 +3,34 @@
 //! Each phase follows one side's listing and looks the keys up on the other side, so key order does not matter.
 
 use super::cursor::{Cursor, start};
+use super::origin::setting_of;
+use crate::access::acl_of;
 use crate::domain::{
-    Bucket, Departure, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
+    Bucket, Content, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, ObjectHead,
+    RemoteBucket, Upload,
 };
 use crate::limits::FAN_OUT;
-use crate::origin::listing::{current, local_versions, objects};
-use bytes::Bytes;
-use futures::stream::{self, BoxStream};
+use crate::overlay::local::{current, versions_of};
+use futures::stream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use hayloft_common::schema::{ObjectVersion, setting};
-use hayloft_proto::admin::ExportedObjects;
+use hayloft_common::schema::{Lock, ObjectVersion, setting};
+use hayloft_proto::admin::{ExportObjects, ExportedObjects};
 use md5::{Digest as _, Md5};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
-/// Objects that one call handles, so that it ends while its client waits.
+/// Objects that one call handles.
 const PAGE: usize = 200;
+/// A call ends with the object that reaches this many bytes, so that the command can show progress.
+const PAGE_BYTES: u64 = 1 << 30;
 /// Pages that are read to find one key in the other store. If it is not in them, the object is uploaded.
 const LOOKUP_PAGES: usize = 4;
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Phase {
+enum Phase {
     Upload { after: Option<String> },
     Delete { token: Option<String> },
 }
@@ -45,17 +51,36 @@ enum Outcome {
     Gone,
 }
 
-pub(super) struct Export<'a> {
-    pub(super) gateway: &'a Gateway,
-    pub(super) bucket: &'a Arc<Bucket>,
-    pub(super) other: &'a dyn Origin,
-    pub(super) delete: bool,
-    pub(super) dry_run: bool,
+/// Exports one page. `request.after` is the `next` of the previous page.
+pub async fn step(
+    gateway: &Gateway,
+    bucket: &Arc<Bucket>,
+    request: ExportObjects,
+) -> Result<ExportedObjects, DomainError> {
+    let ExportObjects { to, delete, dry_run, after, .. } = request;
+    let other = gateway.overlay.connect(&setting_of(to)?)?;
+    let export = Export { gateway, bucket, other: &*other, delete, dry_run, warnings: Mutex::default() };
+    if gateway.control.keeps(bucket.id()).await? == Keeps::Versions {
+        export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
+    }
+    let done = export.page(Cursor::read(after)).await?;
+    Ok(ExportedObjects {
+        warnings: export.warnings.into_inner().into_iter().map(str::to_owned).collect(),
+        ..done
+    })
+}
+
+struct Export<'a> {
+    gateway: &'a Gateway,
+    bucket: &'a Arc<Bucket>,
+    other: &'a dyn RemoteBucket,
+    delete: bool,
+    dry_run: bool,
+    warnings: Mutex<BTreeSet<&'static str>>,
 }
 
 impl Export<'_> {
-    /// Handles one page.
-    pub(super) async fn step(&self, cursor: Cursor<Phase>) -> Result<ExportedObjects, DomainError> {
+    async fn page(&self, cursor: Cursor<Phase>) -> Result<ExportedObjects, DomainError> {
         let Cursor { from, phase } = cursor;
         let mut done = ExportedObjects::default();
         let next = match phase {
@@ -67,7 +92,8 @@ impl Export<'_> {
             }
             Phase::Delete { token } => {
                 let page = self.other.page("", &start(token, &from), PAGE).await?;
-                done.deleted = self.delete_page(objects(page.entries)).await?;
+                done.deleted =
+                    self.delete_page(page.items().map(|entry| entry.key.clone()).collect()).await?;
                 page.next.map(|token| Phase::Delete { token: Some(token) })
             }
         };
@@ -83,19 +109,27 @@ impl Export<'_> {
         let origin = self.gateway.control.read_settings(self.bucket.id()).await?.get::<setting::Origin>()?;
         let list = ListRequest { start: start.clone(), max: PAGE, ..ListRequest::default() };
         // Objects that have not arrived yet belong to the bucket too.
-        let here = if origin.is_some_and(|origin| !origin.is_filled) {
-            self.gateway.objects.list(self.bucket, list).await?
+        let mut here = if origin.is_some_and(|origin| !origin.is_filled) {
+            self.gateway.overlay.list(self.bucket, list).await?
         } else {
-            self.gateway.objects.list_stored_nonempty(self.bucket, list).await?
+            self.gateway.objects.list_nonempty(self.bucket, list).await?
         };
-        let next = here.last_name(|entry| &entry.key).filter(|_| here.next.is_some());
+        let mut bytes = 0;
+        let last = here.items().position(|entry| {
+            bytes += entry.version.size;
+            bytes >= PAGE_BYTES
+        });
+        let listed = here.entries.len();
+        here.entries.truncate(last.map_or(listed, |last| last + 1));
+        let next =
+            here.last_name(|entry| &entry.key).filter(|_| here.next.is_some() || here.entries.len() < listed);
         // This page usually holds the same keys and saves their lookups. It proves a key absent only if it is the whole listing.
         let there = self.other.page("", &start, PAGE).await?;
         let is_complete = start == ListStart::Beginning && there.next.is_none();
         let mut there: BTreeMap<_, _> =
-            objects(there.entries).into_iter().map(|entry| (entry.key, entry.version)).collect();
+            there.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect();
         let mut work = Vec::new();
-        for entry in objects(here.entries) {
+        for entry in here.items().cloned() {
             let theirs = there.remove(&entry.key);
             work.push(self.update(entry, theirs, is_complete));
         }
@@ -130,9 +164,11 @@ impl Export<'_> {
             {
                 return Ok(Outcome::Same);
             }
+            let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
+            self.note_omissions(&head);
             if !self.dry_run {
-                let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
-                self.upload(&ours.key, &head).await?;
+                let content = |range| self.content(&ours.key, &head.version, range);
+                self.other.put(&ours.key, Upload { head: &head, content: &content }).await?;
             }
             Ok(Outcome::Different { bytes: ours.version.size })
         };
@@ -151,8 +187,8 @@ impl Export<'_> {
         let mut start = ListStart::Beginning;
         for _ in 0..LOOKUP_PAGES {
             let page = self.other.page(key, &start, PAGE).await?;
-            if let Some(entry) = objects(page.entries).into_iter().find(|entry| entry.key == key) {
-                return Ok(Some(entry.version));
+            if let Some(entry) = page.items().find(|entry| entry.key == key) {
+                return Ok(Some(entry.version.clone()));
             }
             let Some(token) = page.next else { break };
             start = ListStart::Token(token);
@@ -172,49 +208,52 @@ impl Export<'_> {
     }
 
     async fn head(&self, key: &str) -> Result<Option<ObjectHead>, DomainError> {
-        self.gateway.objects.have(self.bucket, key).await?;
-        match self.gateway.objects.head(self.bucket, key, None).await {
+        if !self.dry_run {
+            self.gateway.overlay.copy_up(self.bucket, key).await?;
+        }
+        match self.gateway.overlay.head(self.bucket, key, None, None).await {
             Err(DomainError::NoSuchKey { .. }) => Ok(None),
             head => head.map(Some),
         }
     }
 
-    /// The content of an object. Fails if it is no longer `version`.
-    fn content(&self, key: &str, version: &ObjectVersion) -> BoxStream<'static, Result<Bytes, DomainError>> {
-        let (objects, bucket) = (self.gateway.objects.clone(), self.bucket.clone());
+    fn note_omissions(&self, head: &ObjectHead) {
+        let lock = Lock::of(head.headers());
+        if lock.retention.is_some() || lock.legal_hold == Some(true) {
+            self.warnings
+                .lock()
+                .insert("Some objects have a retention or a legal hold. Those are not exported.");
+        }
+        if acl_of(head.headers()) != setting::AccessList::PRIVATE {
+            self.warnings.lock().insert("Some objects have an ACL. ACLs are not exported.");
+        }
+    }
+
+    /// A range of an object. Fails if it is no longer `version`.
+    fn content(&self, key: &str, version: &ObjectVersion, range: Range<u64>) -> Content {
+        let (overlay, bucket) = (self.gateway.overlay.clone(), self.bucket.clone());
         let (key, etag) = (key.to_owned(), version.etag.clone());
         let open = async move {
-            let object = objects.open(&bucket, &key, None).await?;
-            if object.head.version.etag == etag {
-                Ok(object.read(0..u64::MAX))
-            } else {
-                Err(DomainError::Conflict)
-            }
+            let object = overlay.open(&bucket, &key, None, Some(range.clone())).await?;
+            if object.head.version.etag == etag { Ok(object.read(range)) } else { Err(DomainError::Conflict) }
         };
         stream::once(open).try_flatten().boxed()
     }
 
     /// Hashes the content, because the ETag of a multipart or migrated object is not its MD5.
     async fn md5(&self, key: &str, version: &ObjectVersion) -> Result<[u8; 16], DomainError> {
-        let (mut content, mut md5) = (self.content(key, version), Md5::new());
+        let (mut content, mut md5) = (self.content(key, version, 0..u64::MAX), Md5::new());
         while let Some(piece) = content.try_next().await? {
             md5.update(&piece);
         }
         Ok(md5.finalize().into())
     }
 
-    async fn upload(&self, key: &str, head: &ObjectHead) -> Result<(), DomainError> {
-        let md5 = self.md5(key, &head.version).await?;
-        let body = || self.content(key, &head.version);
-        self.other.put(key, Departure { head, md5, body: &body }).await
-    }
-
     /// Returns how many of the other store's objects were deleted, or would be.
-    async fn delete_page(&self, there: Vec<ObjectEntry>) -> Result<u64, DomainError> {
-        let keys = there.iter().map(|entry| entry.key.clone()).collect();
-        let local = local_versions(self.gateway, self.bucket, keys).await?;
+    async fn delete_page(&self, keys: BTreeSet<String>) -> Result<u64, DomainError> {
+        let local = versions_of(&self.gateway.objects, self.bucket, keys.clone()).await?;
         let mut work = Vec::new();
-        for ObjectEntry { key, .. } in there {
+        for key in keys {
             if local.get(&key).and_then(|versions| current(versions)).is_none() {
                 work.push(self.delete_key(key));
             }
@@ -225,7 +264,7 @@ impl Export<'_> {
 
     /// Checks the key right before deleting it: a client may have written it since the listing.
     async fn delete_key(&self, key: String) -> Result<bool, DomainError> {
-        let is_deleted = self.gateway.objects.is_deleted(self.bucket, &key).await?;
+        let is_deleted = self.gateway.overlay.is_deleted(self.bucket, &key).await?;
         if is_deleted && !self.dry_run {
             self.other.delete(&key).await?;
         }

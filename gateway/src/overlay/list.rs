@@ -1,28 +1,22 @@
-//! Listings of a bucket that is being filled: what is here and what is still elsewhere, as one.
+//! Listings of a bucket that has an origin: the local objects merged with those of the origin that were not deleted here.
 
-use super::Objects;
-use super::origin::Origin;
-use super::types::{ListRequest, ListStart, ListVersions, Listed, Listing, ObjectEntry, VersionStart};
+use super::Overlay;
+use super::remote::RemoteBucket;
 use crate::control::types::Bucket;
 use crate::error::DomainError;
+use crate::objects::types::{
+    ListRequest, ListStart, ListVersions, Listed, Listing, ObjectEntry, VersionStart,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-/// In front of tokens that hold a name, not a place here.
+/// Begins the continuation tokens of merged listings, which hold a name instead of a local position.
 const NAME: char = '.';
 
-fn name_of(entry: &Listed<ObjectEntry>) -> &str {
-    match entry {
-        Listed::Entry(entry) => &entry.key,
-        Listed::Prefix(prefix) => prefix,
-    }
-}
-
-/// Where a token of a listing of both sides leads, also when the bucket has been filled meanwhile.
-pub(super) fn start_of(start: ListStart) -> ListStart {
+/// Decodes the token of a merged listing. It stays valid after the origin is removed.
+fn start_of(start: ListStart) -> ListStart {
     let name = match &start {
         ListStart::Token(token) => token.strip_prefix(NAME).and_then(|text| BASE64.decode(text).ok()),
         _ => None,
@@ -30,7 +24,7 @@ pub(super) fn start_of(start: ListStart) -> ListStart {
     name.and_then(|name| String::from_utf8(name).ok()).map_or(start, ListStart::After)
 }
 
-/// Both sides in order; what is in both stands once, as it is here. `ends`: behind which name a side may have more.
+/// Both sides in order, up to `end`, each entry with whether it is local. A local entry hides the origin's of the same name.
 fn merge(
     here: Vec<Listed<ObjectEntry>>,
     there: Vec<Listed<ObjectEntry>>,
@@ -40,42 +34,40 @@ fn merge(
     let mut out = Vec::new();
     loop {
         let (entry, is_here) = match (here.peek(), there.peek()) {
-            (Some(a), Some(b)) if name_of(a) == name_of(b) => {
+            (Some(a), Some(b)) if a.name() == b.name() => {
                 there.next();
                 (here.next(), true)
             }
-            (Some(a), Some(b)) if name_of(a) > name_of(b) => (there.next(), false),
+            (Some(a), Some(b)) if a.name() > b.name() => (there.next(), false),
             (Some(_), _) => (here.next(), true),
             (None, Some(_)) => (there.next(), false),
             (None, None) => return out,
         };
-        let Some(entry) = entry.filter(|entry| end.is_none_or(|end| name_of(entry) <= end)) else {
+        let Some(entry) = entry.filter(|entry| end.is_none_or(|end| entry.name() <= end)) else {
             return out;
         };
         out.push((entry, is_here));
     }
 }
 
-impl Objects {
-    /// As [`Objects::list_stored`], but skips the empty pages that a run of tombstones causes, so the last name can serve as a cursor.
-    pub async fn list_stored_nonempty(
+impl Overlay {
+    /// Objects in order of their keys' bytes.
+    pub async fn list(
         &self,
         bucket: &Bucket,
-        mut list: ListRequest,
+        list: ListRequest,
     ) -> Result<Listing<ObjectEntry>, DomainError> {
-        loop {
-            let page = self.list_stored(bucket, list.clone()).await?;
-            match page.next {
-                Some(token) if page.entries.is_empty() => list.start = ListStart::Token(token),
-                _ => return Ok(page),
-            }
+        let list = ListRequest { start: start_of(list.start), ..list };
+        match self.origin(bucket).await? {
+            Some(origin) => Box::pin(self.list_merged(bucket, &*origin.remote, list)).await,
+            None => self.objects.list(bucket, list).await,
         }
     }
 
-    pub(super) async fn list_both(
+    async fn list_merged(
         &self,
         bucket: &Bucket,
-        origin: Arc<dyn Origin>,
+        origin: &dyn RemoteBucket,
         list: ListRequest,
     ) -> Result<Listing<ObjectEntry>, DomainError> {
         let max = list.max.min(MAX_LIST_PAGE);
@@ -85,7 +77,9 @@ impl Objects {
         }
         let mut after = match &list.start {
             ListStart::After(name) => name.clone(),
-            _ => String::new(),
+            ListStart::Beginning => String::new(),
+            // The listing began before the origin was set, and ends as it began.
+            ListStart::Token(_) => return self.objects.list(bucket, list).await,
         };
         loop {
             let start = if after.is_empty() { ListStart::Beginning } else { ListStart::After(after.clone()) };
@@ -93,22 +87,22 @@ impl Objects {
                 ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
             let behind = behind(&after, &list.prefix, list.delimiter.as_deref());
             let (here, (there, more_there)) = tokio::try_join!(
-                self.list_stored_nonempty(bucket, ours),
+                self.objects.list_nonempty(bucket, ours),
                 origin.list(&list.prefix, list.delimiter.as_deref(), &behind, max)
             )?;
             let more_here = here.next.is_some();
             let last = |entries: &[Listed<ObjectEntry>], more: bool| {
-                entries.last().filter(|_| more).map(|entry| name_of(entry).to_owned())
+                entries.last().filter(|_| more).map(|entry| entry.name().to_owned())
             };
             let ends = [last(&here.entries, more_here), last(&there, more_there)];
             let end = ends.into_iter().flatten().min();
             let merged = merge(here.entries, there, end.as_deref());
-            let gone =
-                self.gone(bucket, &list, &after, merged.last().map(|(entry, _)| name_of(entry))).await?;
-            after = merged.last().map_or(after, |(entry, _)| name_of(entry).to_owned());
+            let last_remote = merged.iter().rfind(|(_, is_here)| !is_here).map(|(entry, _)| entry.name());
+            let deleted = self.deleted_names(bucket, &list, &after, last_remote).await?;
+            after = merged.last().map_or(after, |(entry, _)| entry.name().to_owned());
             let mut is_cut = false;
             for (entry, is_here) in merged {
-                if !is_here && !self.is_left(bucket, &entry, &gone).await? {
+                if !is_here && !self.is_visible(bucket, &entry, &deleted).await? {
                     continue;
                 }
                 if out.entries.len() == max {
@@ -118,7 +112,7 @@ impl Objects {
                 out.entries.push(entry);
             }
             if is_cut || (end.is_some() && out.entries.len() == max) {
-                let last = out.entries.last().map(name_of).unwrap_or_default();
+                let last = out.entries.last().map(Listed::name).unwrap_or_default();
                 out.next = Some(format!("{NAME}{}", BASE64.encode(last)));
                 return Ok(out);
             }
@@ -128,16 +122,16 @@ impl Objects {
         }
     }
 
-    /// Names between the two under which something was deleted here.
-    async fn gone(
+    /// The keys up to `last` that were deleted here, and the common prefixes that may hold such keys.
+    async fn deleted_names(
         &self,
         bucket: &Bucket,
         list: &ListRequest,
         after: &str,
         last: Option<&str>,
     ) -> Result<BTreeSet<String>, DomainError> {
-        let mut gone = BTreeSet::new();
-        let Some(last) = last else { return Ok(gone) };
+        let mut deleted = BTreeSet::new();
+        let Some(last) = last else { return Ok(deleted) };
         let mut start =
             if after.is_empty() { VersionStart::Beginning } else { VersionStart::AfterKey(after.to_owned()) };
         loop {
@@ -147,7 +141,7 @@ impl Objects {
                 start,
                 max: MAX_LIST_PAGE,
             };
-            let page = self.list_versions(bucket, versions).await?;
+            let page = self.objects.list_versions(bucket, versions).await?;
             let next = match page.entries.last() {
                 Some(Listed::Entry(entry)) if entry.key.as_str() <= last => {
                     VersionStart::After(entry.key.clone(), entry.name)
@@ -157,28 +151,40 @@ impl Objects {
                 }
                 _ => VersionStart::Beginning,
             };
-            gone.extend(page.entries.into_iter().filter_map(|listed| match listed {
+            deleted.extend(page.entries.into_iter().filter_map(|listed| match listed {
                 Listed::Entry(entry) => (entry.is_latest && entry.version.is_marker()).then_some(entry.key),
                 Listed::Prefix(prefix) => Some(prefix),
             }));
             if page.next.is_none() || next == VersionStart::Beginning {
-                return Ok(gone);
+                break;
             }
             start = next;
         }
+        // After the markers, because a marker is removed only once the whiteout is written.
+        let in_page = |key: &str| key <= last || key.starts_with(last);
+        for mut name in self.whiteouts.list(bucket.id(), &list.prefix, after, in_page).await? {
+            let rest = name.get(list.prefix.len()..).unwrap_or_default();
+            let group =
+                list.delimiter.as_deref().and_then(|delimiter| Some(rest.find(delimiter)? + delimiter.len()));
+            if let Some(len) = group {
+                name.truncate(list.prefix.len() + len);
+            }
+            deleted.insert(name);
+        }
+        Ok(deleted)
     }
 
-    /// Whether what is only elsewhere counts still.
-    async fn is_left(
+    /// Whether an entry that only the origin has belongs in the listing.
+    async fn is_visible(
         &self,
         bucket: &Bucket,
         entry: &Listed<ObjectEntry>,
-        gone: &BTreeSet<String>,
+        deleted: &BTreeSet<String>,
     ) -> Result<bool, DomainError> {
         match entry {
-            Listed::Entry(entry) => Ok(!gone.contains(&entry.key)),
-            Listed::Prefix(prefix) if !gone.contains(prefix) => Ok(true),
-            // Something below was deleted here: it has to be looked whether anything is left.
+            Listed::Entry(entry) => Ok(!deleted.contains(&entry.key)),
+            Listed::Prefix(prefix) if !deleted.contains(prefix) => Ok(true),
+            // Keys under the prefix were deleted here, perhaps all of them.
             Listed::Prefix(prefix) => {
                 let below = ListRequest { prefix: prefix.clone(), max: 1, ..ListRequest::default() };
                 Ok(!Box::pin(self.list(bucket, below)).await?.entries.is_empty())
@@ -187,7 +193,7 @@ impl Objects {
     }
 }
 
-/// What another store is asked to list behind: all that a rolled-up prefix holds comes before it.
+/// The `start-after` for the origin. After a common prefix it lies beyond all keys under that prefix.
 fn behind(after: &str, prefix: &str, delimiter: Option<&str>) -> String {
     let is_group = delimiter.is_some_and(|delimiter| after.starts_with(prefix) && after.ends_with(delimiter));
     if is_group { format!("{after}\u{10ffff}") } else { after.to_owned() }
@@ -214,7 +220,7 @@ mod tests {
     #[test]
     fn two_sides_are_one_list_as_far_as_both_are_known() {
         let merged = merge(entries(&["a", "c/", "d"], 1), entries(&["a", "b", "c/", "e", "f"], 2), Some("e"));
-        let names: Vec<(&str, bool)> = merged.iter().map(|(entry, here)| (name_of(entry), *here)).collect();
+        let names: Vec<(&str, bool)> = merged.iter().map(|(entry, here)| (entry.name(), *here)).collect();
         assert_eq!(names, [("a", true), ("b", false), ("c/", true), ("d", true), ("e", false)]);
     }
 

@@ -1,19 +1,23 @@
-//! What other stores answer, in our own terms. Pure.
+//! Parsing other stores' responses. Pure.
 
-use crate::domain::{DomainError, Earlier, Listed, Listing, ObjectEntry, ObjectHead, VersionMarker};
+use crate::domain::{
+    DomainError, Listed, Listing, ObjectEntry, ObjectHead, RemoteAcl, RemoteHead, RemoteVersion,
+    VersionMarker,
+};
 use crate::http::{date, percent};
-use crate::s3::headers::to_store;
+use crate::overlay::remote::unexpected;
+use crate::s3::headers::{ALL_USERS, AUTHENTICATED_USERS, to_store_within};
 use crate::s3::xml::{Element, parse};
 use hayloft_common::date::read_iso;
 use hayloft_common::id::VersionId;
+use hayloft_common::schema::setting::{AccessList, Grant, Grantee, Permission};
 use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectVersion, Retention, RetentionMode};
 use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
 use std::ops::Range;
 
-pub(super) fn failed(reason: impl ToString) -> DomainError {
-    DomainError::Origin { reason: reason.to_string() }
-}
+/// User metadata that an object may bring along. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
+const MAX_METADATA: usize = 16 << 10;
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok().map(str::trim)
@@ -28,36 +32,54 @@ fn version(modified_ms: u64, size: u64, etag: String) -> ObjectVersion {
 }
 
 /// An object, and which of its bytes come.
-pub(super) fn head(headers: &HeaderMap) -> Result<(ObjectHead, Range<u64>), DomainError> {
+pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), DomainError> {
     let length: Option<u64> = text(headers, "content-length").and_then(|text| text.parse().ok());
     let range = text(headers, "content-range").and_then(|text| {
         let (range, size) = text.strip_prefix("bytes ")?.split_once('/')?;
         let (first, last) = range.split_once('-')?;
-        Some((first.parse::<u64>().ok()?..last.parse::<u64>().ok()? + 1, size.parse::<u64>().ok()?))
+        Some((
+            first.parse::<u64>().ok()?..last.parse::<u64>().ok()?.checked_add(1)?,
+            size.parse::<u64>().ok()?,
+        ))
     });
     let (bytes, size) = match (range, length) {
         (Some(range), _) => range,
         (None, Some(size)) => (0..size, size),
-        (None, None) => return Err(failed("it does not say how large an object is")),
+        (None, None) => return Err(unexpected("it does not say how large an object is")),
     };
     let etag = text(headers, "etag").map(etag_of).filter(|etag| !etag.is_empty());
-    let etag = etag.ok_or_else(|| failed("it gives no ETag"))?;
+    let etag = etag.ok_or_else(|| unexpected("it gives no ETag"))?;
     let modified = text(headers, header::LAST_MODIFIED.as_str()).and_then(date::parse_http);
-    let mut stored = to_store(headers).map_err(|e| failed(e.message))?;
+    let mut stored = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
     lock(headers)?.set(&mut stored);
-    let data = ObjectData::Inline(Vec::new());
+    let (md5, data) = (md5(headers, &etag), ObjectData::Inline(Vec::new()));
     let detail = ObjectDetail { headers: stored, checksum: None, parts: Vec::new(), data };
     let version = ObjectVersion {
         detail: Some(Box::new(detail)),
         ..version(modified.unwrap_or_default() * 1000, size, etag)
     };
-    Ok((ObjectHead { version, stamp: Stamp::ZERO, part: None }, bytes))
+    let has_tags = text(headers, "x-amz-tagging-count").is_some_and(|count| count != "0");
+    Ok((RemoteHead { head: ObjectHead { version, stamp: Stamp::ZERO, part: None }, has_tags, md5 }, bytes))
+}
+
+/// Whether a response holds other bytes than are stored: those have a known length and a strong ETag.
+pub(super) fn is_transformed(headers: &HeaderMap) -> bool {
+    !headers.contains_key(header::CONTENT_LENGTH)
+        || text(headers, "etag").is_some_and(|etag| etag.starts_with("W/"))
+}
+
+/// The region that a redirect or a refused signature names.
+pub(super) fn region(headers: &HeaderMap, xml: &[u8]) -> Option<String> {
+    let in_body = || Some(parse(xml).ok()?.child_text("Region")?.trim().to_owned());
+    let region = text(headers, "x-amz-bucket-region").map(str::to_owned).or_else(in_body)?;
+    let is_label = region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    (is_label && (1..64).contains(&region.len())).then_some(region)
 }
 
 /// An object's retention and legal hold. A lock that cannot be parsed is an error: a guess would drop it or keep the object forever.
 fn lock(headers: &HeaderMap) -> Result<Lock, DomainError> {
     let value = |name| text(headers, name).filter(|value| !value.is_empty());
-    let invalid = || failed("the object's x-amz-object-lock headers are invalid");
+    let invalid = || unexpected("the object's x-amz-object-lock headers are invalid");
     let mode = match value("x-amz-object-lock-mode") {
         None => None,
         Some("GOVERNANCE") => Some(RetentionMode::Governance),
@@ -84,7 +106,7 @@ pub(super) fn reported_md5(headers: &HeaderMap) -> Option<[u8; 16]> {
 }
 
 /// The MD5 of an object, where its `ETag` is that: not of parts, nor of what is encrypted with a key.
-pub(super) fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
+fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
     let is_encrypted = text(headers, "x-amz-server-side-encryption").is_some_and(|kind| kind != "AES256")
         || headers.contains_key("x-amz-server-side-encryption-customer-algorithm");
     let mut md5 = [0; 16];
@@ -93,16 +115,20 @@ pub(super) fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
 }
 
 /// Parses a document with the root element `name`. Stores may send an error document with status 200.
-fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
-    let root = parse(xml).map_err(|e| failed(format!("its XML is not understood: {e}")))?;
+pub(super) fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
+    let root = root(xml)?;
     if root.name != name {
-        return Err(failed(format!("expected {name}, but received {}: {}", root.name, message(xml))));
+        return Err(unexpected(format!("expected {name}, but received {}: {}", root.name, message(xml))));
     }
     Ok(root)
 }
 
 /// The code of an S3 error document.
 pub(super) fn error_code(xml: &[u8]) -> Option<String> {
+    // Listings are long, and would otherwise be parsed twice.
+    if !xml[..xml.len().min(1024)].windows(6).any(|start| start == b"<Error") {
+        return None;
+    }
     let root = parse(xml).ok().filter(|root| root.name == "Error")?;
     Some(root.child_text("Code").unwrap_or_default().trim().to_owned())
 }
@@ -117,15 +143,15 @@ pub(super) fn message(xml: &[u8]) -> String {
 
 /// A text in an element of a list.
 fn name_in(root: &Element, element: &Element, field: &str) -> Result<String, DomainError> {
-    let name = element.child_text(field).ok_or_else(|| failed(format!("its list lacks a {field}")))?;
+    let name = element.child_text(field).ok_or_else(|| unexpected(format!("its list lacks a {field}")))?;
     let is_encoded = root.child_text("EncodingType") == Some("url");
-    if is_encoded { percent::decode(name, true).map_err(failed) } else { Ok(name.to_owned()) }
+    if is_encoded { percent::decode(name, true).map_err(unexpected) } else { Ok(name.to_owned()) }
 }
 
 /// What a list says of an object or of a version.
 fn listed(element: &Element) -> Result<ObjectVersion, DomainError> {
     let size = element.child_text("Size").and_then(|size| size.trim().parse().ok());
-    let size = size.ok_or_else(|| failed("its list lacks a Size"))?;
+    let size = size.ok_or_else(|| unexpected("its list lacks a Size"))?;
     Ok(version(modified(element), size, etag_of(element.child_text("ETag").unwrap_or_default().trim())))
 }
 
@@ -138,7 +164,7 @@ fn is_truncated(root: &Element) -> Result<bool, DomainError> {
     match root.child_text("IsTruncated").map(str::trim) {
         Some("true") => Ok(true),
         Some("false") => Ok(false),
-        _ => Err(failed("its listing lacks a valid IsTruncated")),
+        _ => Err(unexpected("its listing lacks a valid IsTruncated")),
     }
 }
 
@@ -147,25 +173,26 @@ pub(super) fn keeps_versions(xml: &[u8]) -> Result<bool, DomainError> {
     match document(xml, "VersioningConfiguration")?.child_text("Status").map(str::trim) {
         Some("Enabled" | "Suspended") => Ok(true),
         None | Some("" | "Disabled" | "Off") => Ok(false),
-        Some(other) => Err(failed(format!("its versioning status `{other}` is unknown"))),
+        Some(other) => Err(unexpected(format!("its versioning status `{other}` is unknown"))),
     }
 }
 
 /// A page of versions and delete markers, as the store orders them, and where the listing continues.
-pub(super) fn versions(xml: &[u8]) -> Result<(Vec<Earlier>, Option<VersionMarker>), DomainError> {
+pub(super) fn versions(xml: &[u8]) -> Result<(Vec<RemoteVersion>, Option<VersionMarker>), DomainError> {
     let root = document(xml, "ListVersionsResult")?;
     let mut versions = Vec::new();
     for element in &root.children {
         let version = match element.name.as_str() {
             "Version" => Some(listed(element)?)
                 .filter(|version| !version.is_marker())
-                .ok_or_else(|| failed("its listing has a version without an ETag"))?,
+                .ok_or_else(|| unexpected("its listing has a version without an ETag"))?,
             "DeleteMarker" => version(modified(element), 0, String::new()),
             _ => continue,
         };
-        let name = element.child_text("VersionId").unwrap_or("null").to_owned();
+        let id =
+            Some(element.child_text("VersionId").filter(|id| !id.is_empty()).unwrap_or("null").to_owned());
         let is_latest = element.child_text("IsLatest").map(str::trim) == Some("true");
-        versions.push(Earlier { key: name_in(&root, element, "Key")?, name, is_latest, version });
+        versions.push(RemoteVersion { key: name_in(&root, element, "Key")?, id, is_latest, version });
     }
     if !is_truncated(&root)? {
         return Ok((versions, None));
@@ -192,15 +219,56 @@ pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
         return Ok(Listing { entries, next: None });
     }
     let token = root.child_text("NextContinuationToken").filter(|token| !token.is_empty());
-    let token = token.ok_or_else(|| failed("its listing is truncated but lacks a NextContinuationToken"))?;
+    let token =
+        token.ok_or_else(|| unexpected("its listing is truncated but lacks a NextContinuationToken"))?;
     Ok(Listing { entries, next: Some(token.to_owned()) })
 }
 
-pub(super) fn name_of(entry: &Listed<ObjectEntry>) -> &str {
-    match entry {
-        Listed::Entry(entry) => &entry.key,
-        Listed::Prefix(prefix) => prefix,
+pub(super) fn upload_id(xml: &[u8]) -> Result<String, DomainError> {
+    let root = document(xml, "InitiateMultipartUploadResult")?;
+    root.child_text("UploadId").map(str::to_owned).ok_or_else(|| unexpected("it gives no UploadId"))
+}
+
+/// The root element of a well-formed document.
+fn root(xml: &[u8]) -> Result<Element, DomainError> {
+    parse(xml).map_err(|e| unexpected(format!("its XML is not understood: {e}")))
+}
+
+pub(super) fn has_object_lock(xml: &[u8]) -> Result<bool, DomainError> {
+    Ok(root(xml)?.child_text("ObjectLockEnabled").map(str::trim) == Some("Enabled"))
+}
+
+pub(super) fn is_acl(xml: &[u8]) -> Result<bool, DomainError> {
+    Ok(root(xml)?.name == "AccessControlPolicy")
+}
+
+/// An object's ACL. The owner's grant is left out: here the owner's access comes from its rights on the bucket.
+pub(super) fn acl(xml: &[u8]) -> Result<RemoteAcl, DomainError> {
+    fn child<'a>(element: &'a Element, name: &str) -> Option<&'a Element> {
+        element.children.iter().find(|child| child.name == name)
     }
+    let root = document(xml, "AccessControlPolicy")?;
+    let owner = child(&root, "Owner").and_then(|owner| owner.child_text("ID")).map_or("", str::trim);
+    // `AccessList` recognizes a canned ACL by the grant to its owner.
+    let mut grants = vec![Grant { to: Grantee::Key(String::new()), gives: Permission::FullControl }];
+    let mut untranslated = Vec::new();
+    for grant in child(&root, "AccessControlList").into_iter().flat_map(|list| &list.children) {
+        let field =
+            |name| child(grant, "Grantee")?.child_text(name).map(str::trim).filter(|text| !text.is_empty());
+        let permission = grant.child_text("Permission").map_or("", str::trim);
+        let grantee = field("URI").or(field("ID")).or(field("EmailAddress")).unwrap_or(owner);
+        match (grantee, Permission::named(permission)) {
+            (ALL_USERS, Some(gives)) => grants.push(Grant { to: Grantee::Everybody, gives }),
+            (AUTHENTICATED_USERS, Some(gives)) => grants.push(Grant { to: Grantee::Keys, gives }),
+            _ if grantee == owner => {}
+            _ => untranslated.push(format!("{permission} for {grantee}")),
+        }
+    }
+    let list = match AccessList::of_grants("", grants) {
+        AccessList::Grants(grants) => AccessList::Grants(grants.into_iter().skip(1).collect()),
+        canned @ AccessList::Canned(_) => canned,
+    };
+    Ok(RemoteAcl { list, untranslated })
 }
 
 /// Tags, as they stand in a header.
@@ -232,7 +300,7 @@ mod tests {
         ] {
             headers.insert(name, HeaderValue::from_static(value));
         }
-        let (found, bytes) = head(&headers).unwrap();
+        let (RemoteHead { head: found, .. }, bytes) = head(&headers).unwrap();
         assert_eq!((found.version.size, bytes, found.version.modified_ms), (100, 10..15, 784_111_777_000));
         assert_eq!(found.headers(), [("x-amz-meta-a".to_owned(), "1".to_owned())]);
         assert!(md5(&headers, &found.version.etag).is_some() && md5(&headers, "9e10-2").is_none());
@@ -260,14 +328,40 @@ mod tests {
     }
 
     #[test]
+    fn an_acl_keeps_its_groups_and_names_other_accounts() {
+        let read = |grants: &[(&str, &str, &str)]| {
+            let grants = grants.iter().map(|(field, to, gives)| {
+                format!("<Grant><Grantee><{field}>{to}</{field}></Grantee><Permission>{gives}</Permission></Grant>")
+            });
+            let list = grants.collect::<Vec<_>>().concat();
+            let xml = format!(
+                "<AccessControlPolicy><Owner><ID>me</ID></Owner><AccessControlList>{list}</AccessControlList></AccessControlPolicy>"
+            );
+            let RemoteAcl { list, untranslated } = acl(xml.as_bytes()).unwrap();
+            (list.to_string(), untranslated)
+        };
+        assert_eq!(read(&[("ID", "me", "FULL_CONTROL")]), ("private".into(), vec![]));
+        assert_eq!(
+            read(&[("ID", "", "FULL_CONTROL"), ("URI", ALL_USERS, "READ")]),
+            ("public-read".into(), vec![])
+        );
+        assert_eq!(
+            read(&[("ID", "other", "READ"), ("URI", AUTHENTICATED_USERS, "READ_ACP")]),
+            ("grants:READ_ACP=*keys".into(), vec!["READ for other".into()])
+        );
+    }
+
+    #[test]
     fn versions_come_in_the_order_of_the_store() {
         let text = b"<ListVersionsResult><EncodingType>url</EncodingType><IsTruncated>true</IsTruncated>\
             <DeleteMarker><Key>a%20b</Key><VersionId>3</VersionId><LastModified>2026-01-02T00:00:00.000Z</LastModified></DeleteMarker>\
             <Version><Key>a%20b</Key><VersionId>2</VersionId><Size>5</Size><ETag>&quot;e&quot;</ETag></Version>\
             <NextKeyMarker>a%20b</NextKeyMarker></ListVersionsResult>";
         let (versions, more) = versions(text).unwrap();
-        let seen: Vec<_> =
-            versions.iter().map(|v| (v.key.as_str(), v.name.as_str(), v.version.is_marker())).collect();
+        let seen: Vec<_> = versions
+            .iter()
+            .map(|v| (v.key.as_str(), v.id.as_deref().unwrap(), v.version.is_marker()))
+            .collect();
         assert_eq!(seen, [("a b", "3", true), ("a b", "2", false)]);
         assert_eq!(more, Some(VersionMarker { key: "a b".into(), version: None }));
         let suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";

@@ -1,0 +1,16 @@
+//! Migration from another S3 store, and export to one. [`crate::domain::Overlay`] serves clients meanwhile.
+//!
+//! A migration has four steps: [`origin::set`] probes the store and attaches it, [`fill`] copies everything in the background,
+//! [`verify`] compares both sides, and [`origin::remove`] detaches the store.
+
+mod compare;
+mod cursor;
+mod error;
+pub mod export;
+pub mod fill;
+pub mod origin;
+mod probe;
+mod progress;
+pub mod verify;
+
+pub use error::MigrationError;

@@ -1,0 +1,178 @@
+//! Storing versions that come from another store, with the ETag and date that they had there.
+
+use super::Objects;
+use super::delete::delete_marker;
+use super::displace::kept_row;
+use super::row::{check_key, object_row, owner, read_object};
+use super::types::{CompleteUpload, PutObject};
+use super::version::write_rows;
+use crate::blocks::body::{Body, BodyChecks};
+use crate::blocks::read::data_of;
+use crate::blocks::receive::{Content, Target, receive};
+use crate::blocks::references::{Referred, not_fresh};
+use crate::control::types::Bucket;
+use crate::error::DomainError;
+use crate::limits::MAX_OUTDATED_TRIES;
+use crate::rows::precondition::Precondition;
+use async_trait::async_trait;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::stamp::Stamp;
+use std::sync::Arc;
+
+/// The stored header that marks an imported version. It is not a valid HTTP header name, so no release sends it to clients.
+pub(crate) const IMPORTED: &str = "hayloft:origin";
+
+/// Rows read to find another import of the same version. Abandoned attempts may lie beside it.
+const NEIGHBOURS: usize = 16;
+
+/// Decides whether a key may still receive an imported version.
+///
+/// It is asked inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
+/// later, and applies to the imported version too.
+#[async_trait]
+pub(crate) trait ImportGuard: Send + Sync {
+    async fn allows(&self) -> Result<bool, DomainError>;
+}
+
+/// What makes a write the import of a current object.
+#[derive(Clone)]
+pub(crate) struct Import {
+    pub(crate) etag: String,
+    pub(crate) modified_ms: u64,
+    pub(crate) guard: Arc<dyn ImportGuard>,
+}
+
+/// A noncurrent version or a delete marker to import.
+pub(crate) struct Noncurrent<'a> {
+    /// Its position among the versions of the key, in microseconds. At most one version is imported at each position.
+    pub(crate) position: u64,
+    pub(crate) modified_ms: u64,
+    pub(crate) guard: &'a dyn ImportGuard,
+}
+
+impl Objects {
+    /// Stores a current object. `PreconditionFailed`: the key has an object, or the guard refused.
+    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> Result<(), DomainError> {
+        self.put_as(put, Some(import), Some(Precondition::Absent.into()), false, body).await.map(drop)
+    }
+
+    /// As [`Objects::import`], for an object that was received in parts.
+    pub(crate) async fn import_parts(
+        &self,
+        complete: &CompleteUpload,
+        import: Import,
+    ) -> Result<(), DomainError> {
+        self.try_complete(complete, Some(Precondition::Absent.into()), Some(import)).await.map(drop)
+    }
+
+    /// Stores a delete marker below the key's current object. `PreconditionFailed`: its position is taken, or the guard refused.
+    pub(crate) async fn import_marker(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        at: Noncurrent<'_>,
+    ) -> Result<(), DomainError> {
+        check_key(key)?;
+        let marker = delete_marker(self.id_at(at.position), at.modified_ms);
+        self.write_noncurrent(bucket, key, marker, None, at).await
+    }
+
+    /// As [`Objects::import_marker`], for a version with content.
+    pub(crate) async fn import_noncurrent(
+        &self,
+        put: PutObject,
+        etag: String,
+        at: Noncurrent<'_>,
+        body: Body,
+    ) -> Result<(), DomainError> {
+        let PutObject { bucket, key, headers, checks } = put;
+        check_key(&key)?;
+        let (id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
+        let _admitted = self.admit_object(&bucket, &key, size).await?;
+        let (data, referred) = self.receive_noncurrent(&bucket, &key, id, &checks, body).await?;
+        let detail = Some(Box::new(ObjectDetail { headers, checksum: None, parts: Vec::new(), data }));
+        let version = ObjectVersion { id, modified_ms: at.modified_ms, size, etag, checksum: None, detail };
+        self.write_noncurrent(&bucket, &key, version, referred, at).await
+    }
+
+    /// Each attempt needs its own id, because the block references of a failed one are deleted for good.
+    fn id_at(&self, position: u64) -> VersionId {
+        VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
+    }
+
+    async fn receive_noncurrent(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: VersionId,
+        checks: &BodyChecks,
+        body: Body,
+    ) -> Result<(ObjectData, Option<Referred>), DomainError> {
+        let target = Target {
+            version,
+            owner: owner(bucket, key),
+            inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),
+            whole: false,
+            algorithm: None,
+        };
+        match receive(&self.blocks, &target, checks, body).await?.content {
+            Content::Inline(bytes) => Ok((ObjectData::Inline(bytes), None)),
+            Content::Blocks(referred) => Ok((data_of(referred.blocks.clone()), Some(referred))),
+            Content::Whole(_) => Err(DomainError::Internal("a received block was not stored".into())),
+        }
+    }
+
+    /// Writes the version's row under a conditional write of the key, which orders it against other imports and against deletions.
+    async fn write_noncurrent(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        version: ObjectVersion,
+        referred: Option<Referred>,
+        at: Noncurrent<'_>,
+    ) -> Result<(), DomainError> {
+        let slot = version.id.slot().unwrap_or(Slot::KEPT_NULL);
+        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
+        for _ in 0..MAX_OUTDATED_TRIES {
+            if write.ready().await? {
+                return Ok(());
+            }
+            let stamp = write.stamp();
+            let refusal = match self.may_import(bucket, key, version.id, &at).await {
+                Ok(false) => Some(DomainError::PreconditionFailed { condition: "If-None-Match" }),
+                Ok(true) => referred.as_ref().filter(|r| !r.is_fresh(&self.rows.env)).map(|_| not_fresh()),
+                Err(error) => Some(error),
+            };
+            if let Some(error) = refusal {
+                // An earlier attempt may have left the row on some nodes.
+                write.withdraw(vec![kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
+                if write.give_up().await? {
+                    return Err(error);
+                }
+                continue;
+            }
+            let current = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
+            let imported = kept_row(bucket, key, slot, stamp, ObjectState::Live(Box::new(version.clone())));
+            if write_rows(&mut write, &[object_row(bucket, key, stamp, current), imported]).await? {
+                return Ok(());
+            }
+        }
+        Err(write.gave_up())
+    }
+
+    /// Whether the guard agrees, and no other import has taken the position.
+    async fn may_import(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        id: VersionId,
+        at: &Noncurrent<'_>,
+    ) -> Result<bool, DomainError> {
+        let stamp = Stamp { micros: at.position, writer: u64::MAX };
+        let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
+        let (rows, _) = self.kept_page(bucket, key, Some(from), NEIGHBOURS).await?;
+        let mut others = rows.iter().filter_map(ObjectRow::live).filter(|version| version.id != id);
+        Ok(!others.any(|version| version.id.born_micros() == Some(at.position)) && at.guard.allows().await?)
+    }
+}

@@ -1,0 +1,89 @@
+//! The fetches from origins that are under way in this gateway, so that concurrent requests for one key share a download.
+
+use hayloft_common::id::BucketId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+/// Readers wait for a fetch until it is this old. Then they go to the origin themselves.
+const FETCH_WAIT: Duration = Duration::from_secs(5);
+
+type Key = (BucketId, String);
+
+struct Fetch {
+    started: Instant,
+    ended: CancellationToken,
+    is_paced_by_client: AtomicBool,
+}
+
+#[derive(Default)]
+pub(super) struct InFlight(Mutex<BTreeMap<Key, Arc<Fetch>>>);
+
+/// The exclusive right to fetch a key, until it is dropped.
+pub(super) struct FetchClaim {
+    all: Arc<InFlight>,
+    key: Key,
+    fetch: Arc<Fetch>,
+}
+
+impl FetchClaim {
+    /// Says that the fetch runs only as fast as a client reads, and so may stall.
+    pub(super) fn pace_by_client(&self) {
+        self.fetch.is_paced_by_client.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for FetchClaim {
+    fn drop(&mut self) {
+        self.all.0.lock().remove(&self.key);
+        self.fetch.ended.cancel();
+    }
+}
+
+impl InFlight {
+    /// Claims a key, or returns the fetch that holds it.
+    fn claim_or_holder(self: &Arc<Self>, bucket: BucketId, key: &str) -> Result<FetchClaim, Arc<Fetch>> {
+        let key = (bucket, key.to_owned());
+        let mut fetches = self.0.lock();
+        if let Some(holder) = fetches.get(&key) {
+            return Err(holder.clone());
+        }
+        let (started, ended) = (Instant::now(), CancellationToken::new());
+        let fetch = Arc::new(Fetch { started, ended, is_paced_by_client: AtomicBool::new(false) });
+        fetches.insert(key.clone(), fetch.clone());
+        Ok(FetchClaim { all: self.clone(), key, fetch })
+    }
+
+    /// Claims a key unless it is being fetched.
+    pub(super) fn try_claim(self: &Arc<Self>, bucket: BucketId, key: &str) -> Option<FetchClaim> {
+        self.claim_or_holder(bucket, key).ok()
+    }
+
+    /// Claims a key once the current fetch has ended. `None`: a slow client holds it, and must not block others.
+    pub(super) async fn claim(self: &Arc<Self>, bucket: BucketId, key: &str) -> Option<FetchClaim> {
+        loop {
+            let holder = match self.claim_or_holder(bucket, key) {
+                Ok(claim) => return Some(claim),
+                Err(holder) => holder,
+            };
+            if timeout(FETCH_WAIT, holder.ended.cancelled()).await.is_err()
+                && holder.is_paced_by_client.load(Ordering::Relaxed)
+            {
+                return None;
+            }
+        }
+    }
+
+    /// Waits for the fetch of a key, if there is one, until it ends or is too old.
+    pub(super) async fn wait_briefly(&self, bucket: BucketId, key: &str) {
+        let holder = self.0.lock().get(&(bucket, key.to_owned())).cloned();
+        if let Some(holder) = holder {
+            // The caller looks for the object in either case.
+            let _ = timeout_at(holder.started + FETCH_WAIT, holder.ended.cancelled()).await;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The keys of which a version was deleted permanently while the bucket had an origin. Nothing is read or imported from the origin
+//! under such a key again.
+//!
+//! Whiteouts are K2V items of a system bucket, one partition for each bucket. They last until the origin is removed.
+
+use crate::control::types::Bucket;
+use crate::error::DomainError;
+use crate::items::Items;
+use crate::items::error::ItemError;
+use crate::items::types::{K2vDelete, K2vSearch};
+use bytes::Bytes;
+use hayloft_common::id::BucketId;
+use hayloft_common::k2v::Context;
+use hayloft_common::limits::{MAX_K2V_KEY, MAX_LIST_PAGE, MAX_OBJECT_KEY};
+use std::sync::Arc;
+
+const HOME: BucketId = BucketId(*b"hayloft.whiteout");
+const _: () = assert!(MAX_OBJECT_KEY <= MAX_K2V_KEY);
+
+#[derive(Clone)]
+pub(crate) struct Whiteouts {
+    items: Arc<Items>,
+    home: Arc<Bucket>,
+}
+
+fn domain(error: ItemError) -> DomainError {
+    match error {
+        ItemError::Domain(error) => error,
+        ItemError::KeyLength { len, .. } => DomainError::KeyLength { len },
+        other => DomainError::Internal(format!("the record of deleted keys: {other}")),
+    }
+}
+
+impl Whiteouts {
+    pub(super) fn new(items: Arc<Items>) -> Self {
+        Self { items, home: Arc::new(Bucket::system(HOME)) }
+    }
+
+    pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> Result<bool, DomainError> {
+        match self.items.read(&self.home, &bucket.to_string(), key).await {
+            Ok(item) => Ok(!item.get().is_tombstone()),
+            Err(ItemError::NoSuchItem) => Ok(false),
+            Err(error) => Err(domain(error)),
+        }
+    }
+
+    /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
+    pub(super) async fn add(&self, bucket: BucketId, key: &str) -> Result<(), DomainError> {
+        let partition = bucket.to_string();
+        let replaced = match self.items.read(&self.home, &partition, key).await {
+            Ok(item) => item.get().context(),
+            Err(ItemError::NoSuchItem) => Context::new(),
+            Err(error) => return Err(domain(error)),
+        };
+        self.items.insert(&self.home, &partition, key, replaced, Some(Bytes::new())).await.map_err(domain)
+    }
+
+    /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.
+    pub(super) async fn list(
+        &self,
+        bucket: BucketId,
+        prefix: &str,
+        first: &str,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, DomainError> {
+        let mut search = K2vSearch {
+            partition_key: bucket.to_string(),
+            prefix: Some(prefix.to_owned()),
+            start: Some(first[..first.floor_char_boundary(MAX_K2V_KEY)].to_owned()),
+            limit: Some(MAX_LIST_PAGE),
+            ..K2vSearch::default()
+        };
+        let mut keys = Vec::new();
+        while search.start.is_some() {
+            let pages = self.items.read_batch(&self.home, &[search.clone()]).await.map_err(domain)?;
+            let Some(page) = pages.get().first() else { break };
+            for (key, _) in &page.items {
+                if !wanted(key) {
+                    return Ok(keys);
+                }
+                keys.push(key.clone());
+            }
+            search.start.clone_from(&page.next);
+        }
+        Ok(keys)
+    }
+
+    pub(crate) async fn clear(&self, bucket: BucketId) -> Result<(), DomainError> {
+        let all = K2vDelete { partition_key: bucket.to_string(), ..K2vDelete::default() };
+        self.items.delete_batch(&self.home, &[all]).await.map(drop).map_err(domain)
+    }
+}

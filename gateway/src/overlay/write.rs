@@ -1,0 +1,190 @@
+//! Writes that depend on the current object, which may be in the origin, and deletions that must outlast it.
+//!
+//! Each method prepares the key and then calls the one of the same name in [`crate::objects::Objects`].
+
+use super::history::history_of;
+use super::remote::unexpected;
+use super::{Fetched, Origin, Overlay};
+use crate::blocks::body::Body;
+use crate::control::types::{Bucket, Keeps};
+use crate::error::DomainError;
+use crate::limits::FAN_OUT;
+use crate::objects::purge::PurgedVersion;
+use crate::objects::types::{
+    CompleteUpload, CopyObject, DeleteOutcome, Deleted, Deletion, ObjectHead, PutDone, PutObject,
+    VersionKind, VersionName,
+};
+use crate::rows::precondition::Condition;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{BlockOwner, Headers};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Overlay {
+    pub async fn put_if(
+        &self,
+        put: PutObject,
+        condition: Option<Condition>,
+        judge_first: bool,
+        body: Body,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&put.bucket, &put.key).await?;
+        }
+        self.objects.put_if(put, condition, judge_first, body).await
+    }
+
+    pub async fn copy_if(
+        &self,
+        source: &ObjectHead,
+        copy: CopyObject,
+        condition: Option<Condition>,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&copy.bucket, &copy.key).await?;
+        }
+        self.objects.copy_if(source, copy, condition).await
+    }
+
+    pub async fn complete_upload_if(
+        &self,
+        complete: CompleteUpload,
+        condition: Option<Condition>,
+    ) -> Result<PutDone, DomainError> {
+        if condition.is_some() {
+            self.copy_up(&complete.target.bucket, &complete.target.key).await?;
+        }
+        self.objects.complete_upload_if(complete, condition).await
+    }
+
+    pub async fn change_headers(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: Option<VersionName>,
+        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+    ) -> Result<VersionId, DomainError> {
+        self.copy_up(bucket, key).await?;
+        self.objects.change_headers(bucket, key, name, change).await
+    }
+
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+        if let Some(origin) = self.origin(bucket).await? {
+            Box::pin(self.prepare_deletions(bucket, &origin, &deletion.key, &[&deletion])).await?;
+        }
+        self.objects.remove(bucket, deletion).await
+    }
+
+    pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
+        let failed = match self.origin(bucket).await {
+            Ok(None) => return self.objects.remove_many(bucket, deletions).await,
+            Ok(Some(origin)) => Box::pin(self.prepare_batch(bucket, &origin, &deletions)).await,
+            Err(error) => deletions.iter().map(|deletion| (deletion.key.clone(), error.clone())).collect(),
+        };
+        let prepared = deletions.iter().filter(|deletion| !failed.contains_key(&deletion.key));
+        let mut done = self.objects.remove_many(bucket, prepared.cloned().collect()).await.into_iter();
+        let outcome = |Deletion { key, version, .. }| match failed.get(&key) {
+            Some(error) => Some(DeleteOutcome { key, version, result: Err(error.clone()) }),
+            None => done.next(),
+        };
+        deletions.into_iter().filter_map(outcome).collect()
+    }
+
+    pub async fn expire_version(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+        only: VersionKind,
+    ) -> Result<(), DomainError> {
+        if let Some(origin) = self.origin(bucket).await? {
+            Box::pin(self.detach(bucket, &origin, key)).await?;
+        }
+        self.objects.expire_version(bucket, key, name, only).await
+    }
+
+    pub async fn purge_version(
+        &self,
+        version: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<PurgedVersion, DomainError> {
+        if let BlockOwner::Object { bucket, key, .. } = owner
+            && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
+        {
+            let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(*bucket).await? };
+            if self.has_version(&bucket, key, VersionName::of(version)).await? {
+                self.detach(&bucket, &origin, key).await?;
+            }
+        }
+        self.objects.purge_version(version, owner).await
+    }
+
+    /// Returns the keys that could not be prepared.
+    async fn prepare_batch(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        deletions: &[Deletion],
+    ) -> BTreeMap<String, DomainError> {
+        let mut by_key: BTreeMap<&str, Vec<&Deletion>> = BTreeMap::new();
+        for deletion in deletions {
+            by_key.entry(&deletion.key).or_default().push(deletion);
+        }
+        let mut work = Vec::new();
+        for (key, deletions) in by_key {
+            work.push(async move {
+                let prepared = self.prepare_deletions(bucket, origin, key, &deletions).await;
+                prepared.err().map(|error| (key.to_owned(), error))
+            });
+        }
+        let failed: Vec<_> = stream::iter(work).buffer_unordered(FAN_OUT).collect().await;
+        failed.into_iter().flatten().collect()
+    }
+
+    async fn prepare_deletions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+        deletions: &[&Deletion],
+    ) -> Result<(), DomainError> {
+        if deletions.iter().any(|deletion| deletion.condition.is_some()) {
+            self.copy_up(bucket, key).await?;
+        }
+        let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
+        for deletion in deletions {
+            let Some(name) = deletion.version else { continue };
+            // Without versioning, the origin's object is the version `null` even before it arrives.
+            if (name == VersionName::Null && !is_versioned) || self.has_version(bucket, key, name).await? {
+                return self.detach(bucket, origin, key).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_version(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<bool, DomainError> {
+        match self.objects.head_version(bucket, key, Some(name), None).await {
+            Ok(_) | Err(DomainError::DeleteMarker { .. }) => Ok(true),
+            Err(DomainError::NoSuchVersion { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
+    /// go with it, so they are imported first.
+    async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
+        let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
+        if is_versioned && !origin.is_filled && !self.whiteouts.contains(bucket.id(), key).await? {
+            let history = history_of(&*origin.remote, key).await?;
+            match self.import_history(&Arc::new(bucket.clone()), origin, key, history, &|_| ()).await? {
+                Fetched::Stored(_) | Fetched::Shadowed => {}
+                Fetched::Conflict => return Err(DomainError::Contention),
+                Fetched::NotFound => {
+                    return Err(unexpected(format!("a listed version of {key} does not exist")));
+                }
+            }
+        }
+        self.whiteouts.add(bucket.id(), key).await
+    }
+}
