@@ -28,6 +28,8 @@ mod operator;
 mod options;
 #[cfg(test)]
 mod quiet;
+#[cfg(test)]
+mod recovery;
 mod report;
 #[cfg(test)]
 mod round_trips;

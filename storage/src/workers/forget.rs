@@ -14,12 +14,13 @@
 //! Files of blocks go the usual way, when nothing refers to them.
 
 use super::background::BLOCK_RESYNC;
-use super::pull::{self, Ready};
-use super::{Background, Next, Report, Worker, WorkerError, late_disk, layout_sync, promises};
+use super::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use super::{Background, Next, Report, Worker, WorkerError, late_disk, layout_sync, pull};
 use crate::commit::Job;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ const PARTITIONS: usize = 4;
 pub struct PartitionDrop {
     /// Partitions whose rows were dropped by this process, and which are being filled again.
     emptied: Mutex<BTreeSet<Partition>>,
+    /// The last lost partition tried in the current pass, so that those without a quorum don't hold up the rest.
+    last_tried: Mutex<Option<Partition>>,
 }
 
 impl Worker for PartitionDrop {
@@ -69,21 +72,16 @@ impl Worker for PartitionDrop {
             self.emptied.lock().remove(&partition);
             done += 1;
         }
-        for partition in lost {
-            if done >= PARTITIONS || node.control.cluster.layout().epoch != layout.epoch {
-                break;
-            }
-            if self.refill(background, &layout, partition, report).await? {
-                node.control.layout_store.refilled(partition).await?;
-                self.emptied.lock().remove(&partition);
-                done += 1;
-            }
+        let batch = if done < PARTITIONS { self.next_batch(lost) } else { Vec::new() };
+        for partition in self.refill(background, &layout, &batch, report).await? {
+            node.control.layout_store.refilled(partition).await?;
+            self.emptied.lock().remove(&partition);
+            done += 1;
         }
-        if done == 0 {
-            return Ok(Next::After(LOOK));
+        if done > 0 {
+            background.workers.wake(layout_sync::NAME);
         }
-        background.workers.wake(layout_sync::NAME);
-        Ok(Next::Again)
+        Ok(if done == 0 && batch.is_empty() { Next::After(LOOK) } else { Next::Again })
     }
 }
 
@@ -116,43 +114,60 @@ impl PartitionDrop {
         Ok(())
     }
 
-    /// Replaces the rows of a lost partition by those of a quorum of others. False if not so many are there.
+    /// The next of the `lost` partitions, which ascend. Empty at the end of a pass; the next call starts a new one.
+    fn next_batch(&self, lost: Vec<Partition>) -> Vec<Partition> {
+        let mut last = self.last_tried.lock();
+        let untried = lost.into_iter().filter(|partition| last.is_none_or(|last| *partition > last));
+        let batch: Vec<Partition> = untried.take(BATCH_PARTITIONS).collect();
+        *last = batch.last().copied();
+        batch
+    }
+
+    /// Replaces the rows of lost partitions with those of a quorum of other nodes. Returns the partitions that are complete.
     async fn refill(
         &self,
         background: &Arc<Background>,
         layout: &ActiveLayout,
-        partition: Partition,
+        batch: &[Partition],
         report: &Report,
-    ) -> Result<bool, WorkerError> {
+    ) -> Result<Vec<Partition>, WorkerError> {
         let node = &background.node;
-        if pull::others(node, layout, partition).0.is_empty() {
+        let is_outdated = || node.control.cluster.layout().epoch != layout.epoch;
+        if is_outdated() {
+            return Ok(Vec::new());
+        }
+        let (mut complete, replicated): (Vec<Partition>, Vec<Partition>) =
+            batch.iter().partition(|partition| pull::others(node, layout, **partition).0.is_empty());
+        for partition in &complete {
             tracing::warn!(
                 partition = partition.0,
-                "no other node has a copy: what is here is kept, as old as it is"
+                "no other node has a copy: keeping the local rows, which may be outdated"
             );
-            return Ok(true);
         }
         if node.env.now().saturating_sub(node.started) < background.settings.tombstone_settle {
-            return Ok(false);
+            return Ok(complete);
         }
-        let Some(Ready { sources, needed }) = pull::ready_sources(node, layout, partition).await? else {
-            return Ok(false);
-        };
-        self.empty(background, partition, report).await?;
-        let mut pulled = 0;
-        for source in sources {
-            let rows = match promises::pull(node, source, partition).await {
-                Ok(_) => pull::pull_partition(background, source, partition).await,
-                Err(error) => Err(error),
-            };
-            match rows {
-                Ok(rows) => {
-                    report.count(rows.rows, rows.bytes);
-                    pulled += 1;
-                }
-                Err(error) => tracing::debug!(partition = partition.0, %error, "a copy could not be pulled"),
+        let ready = pull::ready_sources(node, layout, &replicated).await?;
+        for partition in ready.keys() {
+            if is_outdated() {
+                return Ok(Vec::new());
             }
+            self.empty(background, *partition, report).await?;
         }
-        Ok(pulled >= needed)
+        // Each round takes one more source for every partition, so later sources send only what earlier ones lacked.
+        let mut pulled = Vec::new();
+        for round in 0..ready.values().map(|ready| ready.peers.len()).max().unwrap_or_default() {
+            let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+            for (partition, ready) in &ready {
+                if let Some(peer) = ready.peers.get(round) {
+                    by_peer.entry(*peer).or_default().push(*partition);
+                }
+            }
+            pulled.extend(pull_batch(background, layout.epoch, by_peer, report).await.pulled);
+        }
+        let sources = |partition: Partition| pulled.iter().filter(|(_, pulled)| *pulled == partition).count();
+        complete.extend(ready.iter().filter(|(p, ready)| sources(**p) >= ready.needed).map(|(p, _)| *p));
+        // Another epoch may have other sources.
+        Ok(if is_outdated() { Vec::new() } else { complete })
     }
 }

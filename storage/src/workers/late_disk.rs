@@ -90,10 +90,9 @@ pub(super) async fn look(
     if node.env.now().saturating_sub(node.started) < PATIENCE {
         return Ok(Some(LOOK));
     }
-    for partition in layout.current.partitions_of(node.id) {
-        if pull::ready_sources(node, layout, partition).await?.is_none() {
-            return Ok(Some(LOOK));
-        }
+    let partitions = layout.current.partitions_of(node.id);
+    if pull::ready_sources(node, layout, &partitions).await?.len() < partitions.len() {
+        return Ok(Some(LOOK));
     }
     give_up(node, "the disk does not come").await?;
     Ok(None)

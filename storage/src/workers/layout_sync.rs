@@ -12,11 +12,9 @@
 //! A new epoch of the same version goes on where it is; a new version starts over.
 
 use super::background::BLOCK_RESYNC;
-use super::pull::{self, Compared, Source};
-use super::{Background, Next, Report, Worker, WorkerError, needed, promises};
+use super::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use super::{Background, Next, Report, Worker, WorkerError, needed, pull};
 use crate::layout_store::SyncedError;
-use crate::node::Node;
-use futures::StreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Holdings, Partition};
@@ -31,9 +29,6 @@ pub const NAME: &str = "layout sync";
 const LOOK: Duration = Duration::from_secs(1);
 /// Before a node that failed, or refused a partition, is asked again.
 const RETRY: Duration = Duration::from_secs(2);
-/// Partitions compared in one step, and pulled side by side.
-const PARTITIONS: usize = 16;
-const PARALLEL: usize = 4;
 /// Partitions whose blocks are looked for in one step.
 const BLOCK_PARTITIONS: usize = 4;
 /// Before blocks that were missing are looked for again: the first is for few, the last for many.
@@ -204,72 +199,18 @@ async fn pull_some(
             by_peer.entry(*peer).or_default().push(task.partition);
             chosen += 1;
         }
-        if chosen >= PARTITIONS {
+        if chosen >= BATCH_PARTITIONS {
             break;
         }
     }
-    let compared = by_peer.into_iter().map(|(peer, partitions)| async move {
-        let source = Source { peer, epoch: layout.epoch };
-        (source, promise_and_compare(node, source, &partitions).await, partitions)
-    });
-    let mut pulls = Vec::new();
-    for (source, compared, partitions) in futures::future::join_all(compared).await {
-        match compared {
-            Ok(mut compared) => {
-                for partition in partitions {
-                    if compared.refused.contains(&partition) {
-                        state.pause(source.peer, Some(partition), now);
-                    } else {
-                        let tables = compared.differing.remove(&partition).unwrap_or_default();
-                        pulls.push((source, partition, tables));
-                    }
-                }
-            }
-            Err(error) => {
-                say(node, source.peer, &error, report);
-                state.pause(source.peer, None, now);
-            }
-        }
+    let outcome = pull_batch(background, layout.epoch, by_peer, report).await;
+    for (peer, partition) in outcome.pulled {
+        state.pulled.entry(partition).or_default().insert(peer);
     }
-    let pulls = pulls.into_iter().map(|(source, partition, tables)| async move {
-        (source, partition, pull::pull_tables(background, source, partition, &tables).await)
-    });
-    // Collected first: the order in which pulls end does not matter then.
-    let done: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
-    for (source, partition, pulled) in done {
-        match pulled {
-            Ok(pulled) => {
-                report.count(pulled.rows, pulled.bytes);
-                state.pulled.entry(partition).or_default().insert(source.peer);
-            }
-            Err(error) => {
-                say(node, source.peer, &error, report);
-                state.pause(source.peer, Some(partition), now);
-            }
-        }
+    for (peer, partition) in outcome.failed {
+        state.pause(peer, partition, now);
     }
     chosen > 0
-}
-
-/// Takes over promises; then compares.
-async fn promise_and_compare(
-    node: &Arc<Node>,
-    source: Source,
-    partitions: &[Partition],
-) -> Result<Compared, WorkerError> {
-    let refused = promises::pull_some(node, source, partitions).await?;
-    let mut compared = pull::compare(node, source, partitions).await?;
-    compared.refused.extend(refused);
-    Ok(compared)
-}
-
-fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
-    if error.is_passing() {
-        tracing::debug!(peer = %peer.short(), %error, "a partition could not be completed yet");
-    } else {
-        tracing::warn!(peer = %peer.short(), %error, "a partition could not be completed; it is tried again");
-        report.error(node.env.now(), error);
-    }
 }
 
 /// Looks for the blocks of some partitions whose rows are complete. True if there was something to do.

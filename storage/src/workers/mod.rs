@@ -25,6 +25,7 @@ pub mod needed;
 pub mod note_marks;
 pub mod promises;
 pub mod pull;
+mod pull_batch;
 mod queue_reader;
 pub mod read_ahead;
 pub mod rebalance;

@@ -99,50 +99,52 @@ pub(super) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -
     (others, needed)
 }
 
-/// Others from whom a partition can be pulled now, and from how many of them it must be.
+/// The peers from which a partition can be pulled now, nearest first, and how many of them make a quorum.
 pub(super) struct Ready {
-    pub(super) sources: Vec<Source>,
+    pub(super) peers: Vec<NodeId>,
     pub(super) needed: usize,
 }
 
-/// Who could fill a partition of this node now. None: not so many are there.
+/// Those of `partitions` for which a quorum of other nodes has a complete copy and answers now. All peers are asked
+/// concurrently, each about all of its partitions.
 pub(super) async fn ready_sources(
     node: &Arc<Node>,
     layout: &ActiveLayout,
-    partition: Partition,
-) -> Result<Option<Ready>, WorkerError> {
-    let (mut others, needed) = others(node, layout, partition);
-    node.control.cluster.order(&mut others);
-    let mut sources = Vec::new();
-    for peer in others {
-        let source = Source { peer, epoch: layout.epoch };
-        match compare(node, source, &[partition]).await {
-            Ok(compared) if !compared.refused.contains(&partition) => sources.push(source),
-            Ok(_) => {}
-            Err(error) if error.is_passing() => {}
+    partitions: &[Partition],
+) -> Result<BTreeMap<Partition, Ready>, WorkerError> {
+    let cluster = &node.control.cluster;
+    let mut ready = BTreeMap::new();
+    let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+    for partition in partitions {
+        let (mut peers, needed) = others(node, layout, *partition);
+        peers.retain(|peer| cluster.pool().peer_stats(*peer).connected);
+        cluster.order(&mut peers);
+        for peer in &peers {
+            by_peer.entry(*peer).or_default().push(*partition);
+        }
+        ready.insert(*partition, Ready { peers, needed });
+    }
+    let questions = by_peer.into_iter().map(|(peer, asked)| async move {
+        let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &asked).await {
+            Ok(compared) => compared.refused,
+            Err(error) if error.is_passing() => asked.into_iter().collect(),
             Err(error) => return Err(error),
+        };
+        Ok((peer, unavailable))
+    });
+    for answer in futures::future::join_all(questions).await {
+        let (peer, unavailable) = answer?;
+        for partition in unavailable {
+            if let Some(ready) = ready.get_mut(&partition) {
+                ready.peers.retain(|other| *other != peer);
+            }
         }
     }
-    if sources.len() < needed {
-        tracing::debug!(partition = partition.0, needed, there = sources.len(), "waiting for other copies");
-        return Ok(None);
+    ready.retain(|_, ready| ready.peers.len() >= ready.needed);
+    if ready.len() < partitions.len() {
+        tracing::debug!(partitions = partitions.len() - ready.len(), "waiting for other copies");
     }
-    Ok(Some(Ready { sources, needed }))
-}
-
-/// Pulls what this node lacks of a partition.
-pub async fn pull_partition(
-    background: &Arc<Background>,
-    source: Source,
-    partition: Partition,
-) -> Result<Pulled, WorkerError> {
-    let node = &background.node;
-    let compared = compare(node, source, &[partition]).await?;
-    if compared.refused.contains(&partition) {
-        return Err(refused(partition).into());
-    }
-    let tables = compared.differing.get(&partition).map(Vec::as_slice).unwrap_or_default();
-    pull_tables(background, source, partition, tables).await
+    Ok(ready)
 }
 
 /// Pulls what this node lacks of some tables of a partition.
@@ -251,12 +253,6 @@ pub(super) async fn ask<M: Message>(
             Err(error.into())
         }
     }
-}
-
-/// The error for a partition that a peer has no complete copy of.
-pub(super) fn refused(partition: Partition) -> RpcError {
-    let text = format!("the peer has no complete copy of partition {}", partition.0);
-    RpcError::remote(RemoteCode::NotReady, text)
 }
 
 /// Reads the engine where it may block.
