@@ -6,11 +6,11 @@
 #   deploy/scripts/test.sh            all of it; how long that takes: deploy/README.md
 #   deploy/scripts/test.sh rust       only what cargo builds, checks and tests
 #   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
-#   deploy/scripts/test.sh simulator  the long runs of the simulator, which `all` leaves out, as it does the following
+#   deploy/scripts/test.sh simulator  more seeds of the simulator, which `all` leaves out, as it does the following
 #   deploy/scripts/test.sh packages   builds the Debian package, installs it on this machine, uses and removes it
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
-#   deploy/scripts/test.sh upgrade    builds release 0.1, and upgrades a cluster that works on from it, and back
+#   deploy/scripts/test.sh upgrade    builds releases 0.1 and 0.2; upgrades a cluster under load from each, and back
 #   deploy/scripts/test.sh charts     the Helm chart, the Nomad job and the alerts; needs promtool, and helm or micromamba
 #   deploy/scripts/test.sh apps       OpenTofu with the AWS provider, Ansible and Iceberg; needs micromamba for the first two
 #   deploy/scripts/test.sh moving     a move from the real Garage and MinIO; needs them and mc on PATH, or micromamba
@@ -125,13 +125,19 @@ processes() {
     target/quick/hayloft-loadtest scenario power-cut --small --limit-minutes 3
 }
 
-# The commit that counts as release 0.1.
-released() {
-    step "release 0.1"
-    local source=target/released/source
-    [ -d $source ] || { mkdir -p $source; git archive 0ca0280 | tar x -C $source; }
-    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path $source/Cargo.toml --target-dir target/released \
-        --profile quick --no-default-features --locked --bins -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
+# Builds release $1 from commit $2, with the further arguments for cargo, and exports its directory as HAYLOFT_RELEASE_0_N.
+# A variable that is already set is used instead.
+release() {
+    local variable=HAYLOFT_RELEASE_${1//./_} directory=$PWD/target/released/$1
+    [ -z "${!variable:-}" ] || return 0
+    step "release $1"
+    if [ ! -f "$directory/source/Cargo.toml" ]; then
+        mkdir -p "$directory/source"
+        git archive "$2" | tar x -C "$directory/source"
+    fi
+    RUSTC_WORKSPACE_WRAPPER= cargo build --manifest-path "$directory/source/Cargo.toml" --target-dir "$directory" \
+        --profile quick --no-default-features --locked --bins "${@:3}"
+    export "$variable=$directory/quick"
 }
 
 # Finds OpenTofu on PATH and its AWS provider in HAYLOFT_TOFU_PLUGINS; installs from conda-forge into $1 if either is missing.
@@ -187,8 +193,8 @@ processes) build; processes ;;
 upgrade)
     client_tools
     build
-    released
-    export HAYLOFT_RELEASED=$PWD/target/released/quick
+    release 0.1 0ca0280 -p hayloft-storage -p hayloft-gateway -p hayloft-deploy
+    release 0.2 1522ed1 -p hayloft
     client_tests --dist load -k an_upgrade "$@"
     ;;
 apps)

@@ -2,99 +2,24 @@
 
 To make such an archive, build the release and run
 
-    python released.py DIRECTORY_OF_ITS_PROGRAMS released/VERSION.tar.xz
+    HAYLOFT_BIN=DIRECTORY_OF_ITS_PROGRAMS python released.py DIRECTORY_OF_ITS_PROGRAMS released/VERSION.tar.xz
+
+This file writes and reads what release 0.1 can store; released_0_2.py adds what came with 0.2.
 """
 
 import hashlib
 import json
 import os
 import pathlib
-import subprocess
 import sys
 import tarfile
 import tempfile
 import time
 from typing import Any
 
-import boto3
-from botocore.config import Config
-from conftest import BIN
+import released_0_2
 from k2v_http import K2V
-from ports import free_port
-
-SECRET = "5" * 64
-TOKEN = "for tests only"
-
-
-def hide(path: pathlib.Path, text: str) -> pathlib.Path:
-    path.write_text(text)
-    path.chmod(0o600)
-    return path
-
-
-class Home:
-    """One storage node and one gateway on a directory of data; programs of any release."""
-
-    def __init__(self, programs: pathlib.Path, data: pathlib.Path) -> None:
-        self.programs, self.data, self.running = programs, data, list[subprocess.Popen[bytes]]()
-        rpc, s3, k2v, self.admin, health = (free_port() for _ in range(5))
-        self.storage = hide(
-            data.parent / "storage.toml",
-            f'metadata_dir = "{data}/meta"\ndata_dir = "{data}/blocks"\nrpc_secret = "{SECRET}"\n'
-            f'rpc_bind_addr = "127.0.0.1:{rpc}"\nrpc_local_socket = false\n'
-            f'[admin]\napi_bind_addr = "127.0.0.1:{health}"\n',
-        )
-        self.gateway = hide(
-            data.parent / "gateway.toml",
-            f'storage_peers = ["127.0.0.1:{rpc}"]\nrpc_secret = "{SECRET}"\nblock_size = "64KiB"\n'
-            f'[s3_api]\napi_bind_addr = "127.0.0.1:{s3}"\n[k2v_api]\napi_bind_addr = "127.0.0.1:{k2v}"\n'
-            f'[admin]\napi_bind_addr = "127.0.0.1:{self.admin}"\nadmin_token = "{TOKEN}"\n',
-        )
-        self.info: dict[str, Any] = {"k2v": {"endpoints": [f"http://127.0.0.1:{k2v}"]}}
-        self.s3 = {"endpoints": [f"http://127.0.0.1:{s3}"], "region": "hayloft", "access_key": "", "secret_key": ""}
-
-    def __enter__(self) -> "Home":
-        for name, config in [("storage", self.storage), ("gateway", self.gateway)]:
-            with (self.data.parent / f"{name}.log").open("ab") as log:
-                program = self.programs / f"hayloft-{name}"
-                self.running.append(subprocess.Popen([program, "--config", config], stdout=log, stderr=log))
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        for process in reversed(self.running):
-            process.terminate()
-            process.wait(60)
-
-    def ctl(self, *arguments: str) -> Any:
-        """What `hayloft` answers. Always the present one: the admin interface stays."""
-        admin = ["--admin-url", f"http://127.0.0.1:{self.admin}", "--admin-token", TOKEN, "--json"]
-        command = [BIN / "hayloft", *admin, *arguments]
-        for _ in range(100):
-            done = subprocess.run(command, capture_output=True, text=True)
-            if done.returncode == 0:
-                return json.loads(done.stdout) if done.stdout.strip() else None
-            time.sleep(0.3)
-        logs = [path.read_text()[-2000:] for path in self.data.parent.glob("*.log")]
-        raise AssertionError(f"{arguments}: {done.stderr}\n{logs}")
-
-    def use(self, key: dict[str, str]) -> None:
-        self.s3 |= {"access_key": key["accessKeyId"], "secret_key": key["secretAccessKey"]}
-
-    def client(self) -> Any:
-        return boto3.client(
-            "s3",
-            endpoint_url=self.s3["endpoints"][0],
-            region_name="hayloft",
-            aws_access_key_id=self.s3["access_key"],
-            aws_secret_access_key=self.s3["secret_key"],
-            config=Config(retries={"max_attempts": 10}, s3={"addressing_style": "path"}),
-        )
-
-
-def pattern(length: int, seed: int) -> bytes:
-    """Bytes that pack well, though no two blocks are alike."""
-    lines = b"".join(b"%d: hay %08d\n" % (seed, n) for n in range(length // 16 + 1))
-    return lines[:length]
+from released_home import Home, pattern
 
 
 def fill(home: Home) -> dict[str, str]:
@@ -182,12 +107,18 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         data = pathlib.Path(directory) / "home/data"
         data.mkdir(parents=True)
-        with Home(programs, data) as home:
+        with released_0_2.origin_store() as origin, Home(programs, data) as home:
             key = fill(home)
             # The parts of the finished upload go a little later.
             while home.ctl("bucket", "info", "photos")["unfinishedMultipartUploadParts"] != 2:
                 time.sleep(1)
-            held = {"key": key, "seen": look(home)}
+            held: dict[str, Any] = {"key": key}
+            if archive.name != "0.1.tar.xz":
+                credentials = released_0_2.fill(home, origin)
+                held["0.2"] = {"credentials": credentials, "seen": released_0_2.look(home)}
+            held["seen"] = look(home)
+            if "0.2" in held:
+                released_0_2.write_and_crash(home)
         (data / "held.json").write_text(json.dumps(held, indent=1))
         archive.parent.mkdir(exist_ok=True)
         with tarfile.open(archive, "w:xz", preset=9) as packed:

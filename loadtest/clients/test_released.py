@@ -3,24 +3,36 @@
 import json
 import pathlib
 import tarfile
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
+import released_0_2
 from conftest import BIN
-from released import Home, look
+from hostile_store import HostileStore
+from released import look
+from released_home import Home
 
 ARCHIVES = sorted((pathlib.Path(__file__).parent / "released").glob("*.tar.xz"))
+
+
+@pytest.fixture
+def origin() -> Iterator[HostileStore]:
+    with released_0_2.origin_store() as store:
+        yield store
 
 
 def differences(now: Any, then: Any, where: str = "") -> list[str]:
     """What has changed; fields may have been added."""
     if isinstance(now, dict) and isinstance(then, dict):
         return [text for name in then for text in differences(now.get(name), then[name], f"{where}/{name}")]
+    if isinstance(now, list) and isinstance(then, list) and len(now) == len(then):
+        return [text for n in range(len(then)) for text in differences(now[n], then[n], f"{where}/{n}")]
     return [] if now == then else [f"{where}: {then!r} is now {now!r}"]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
-def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path) -> None:
+def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, origin: HostileStore) -> None:
     with tarfile.open(archive) as packed:
         # Debian 12 has a Python without filters.
         packed.extraction_filter = getattr(tarfile, "data_filter", None)
@@ -33,13 +45,18 @@ def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path) -
             home.use(held["key"])
             home.ctl("key", "list")
             assert differences(look(home), held["seen"]) == []
+            if added := held.get("0.2"):
+                assert differences(released_0_2.look(home), added["seen"]) == []
     with Home(BIN, data) as home:
         home.use(held["key"])
         home.ctl("key", "list")
         s3 = home.client()
         s3.put_object(Bucket="photos", Key="overwritten", Body=b"fourth")
         assert s3.get_object(Bucket="photos", Key="overwritten")["Body"].read() == b"fourth"
+        if added := held.get("0.2"):
+            released_0_2.check_rules_still_apply(home, added["credentials"])
+            released_0_2.check_work_continues(home, origin)
 
 
-def test_there_is_an_archive() -> None:
-    assert ARCHIVES
+def test_there_is_an_archive_of_each_release() -> None:
+    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz"]

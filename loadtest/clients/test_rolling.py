@@ -4,11 +4,25 @@ import contextlib
 import os
 import pathlib
 import subprocess
+from typing import Any
 
 import pytest
 from botocore.exceptions import ClientError
 from conftest import BIN, Cluster, wait_for
 from load import Load
+
+RECORD = {"Bucket": "records", "Key": "ledger"}
+
+
+def programs_of(release: str) -> pathlib.Path:
+    """The directory with the programs of an earlier release. Skips the test if there is none."""
+    variable = f"HAYLOFT_RELEASE_{release.replace('.', '_')}"
+    if variable not in os.environ:
+        pytest.skip(f"needs release {release} in {variable}: deploy/scripts/test.sh upgrade")
+    programs = pathlib.Path(os.environ[variable])
+    version = subprocess.run([programs / "hayloft", "--version"], capture_output=True, text=True, check=True).stdout
+    assert f" {release}." in version, f"{variable} holds {version}"
+    return programs
 
 
 def replace_all(cluster: Cluster, programs: pathlib.Path = BIN) -> None:
@@ -36,9 +50,8 @@ def test_the_clusters_secret_is_changed_in_three_rounds_of_restarts(own_cluster:
     wait_for(lambda: "wrong rpc_secret" in log.read_text())
 
 
-@pytest.mark.skipif("HAYLOFT_RELEASED" not in os.environ, reason="long: deploy/scripts/test.sh upgrade")
-def test_an_upgrade_lets_settings_in_with_the_last_node(own_cluster: Cluster) -> None:
-    cluster = own_cluster.start(programs=pathlib.Path(os.environ["HAYLOFT_RELEASED"]))
+def test_an_upgrade_from_0_1_lets_settings_in_with_the_last_node(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.1"))
     tagging = {"TagSet": [{"Key": "team", "Value": "web"}]}
     for gateway in cluster.processes("gateway"):
         cluster.replace(gateway, BIN)
@@ -62,12 +75,57 @@ def test_an_upgrade_lets_settings_in_with_the_last_node(own_cluster: Cluster) ->
     assert s3.get_bucket_tagging(Bucket="tagged")["TagSet"] == tagging["TagSet"]
 
 
-@pytest.mark.skipif("HAYLOFT_RELEASED" not in os.environ, reason="long: deploy/scripts/test.sh upgrade")
-def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster) -> None:
-    released = pathlib.Path(os.environ["HAYLOFT_RELEASED"])
+@pytest.mark.parametrize("release", ["0.1", "0.2"])
+def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) -> None:
+    released = programs_of(release)
     cluster = own_cluster.start(programs=released)
     load = Load(cluster)
     for programs in [BIN, released, BIN]:
         with load:
             replace_all(cluster, programs)
         load.check()
+
+
+def write_locked_version(s3: Any, body: bytes) -> str:
+    """Writes a tagged version under a legal hold, and a delete marker on top of it. Returns the version's id."""
+    version: str = s3.put_object(**RECORD, Body=body, Tagging="team=web", ObjectLockLegalHoldStatus="ON")["VersionId"]
+    s3.delete_object(**RECORD)
+    return version
+
+
+def check_locked_versions(s3: Any, bodies: dict[str, bytes]) -> None:
+    listed = s3.list_object_versions(Bucket=RECORD["Bucket"])
+    assert [entry["VersionId"] for entry in listed["Versions"]] == list(reversed(bodies))
+    assert len(listed["DeleteMarkers"]) == len(bodies)
+    for version, body in bodies.items():
+        assert s3.get_object(**RECORD, VersionId=version)["Body"].read() == body
+        assert s3.get_object_tagging(**RECORD, VersionId=version)["TagSet"] == [{"Key": "team", "Value": "web"}]
+        with pytest.raises(ClientError, match="AccessDenied"):
+            s3.delete_object(**RECORD, VersionId=version)
+
+
+@pytest.mark.parametrize("roles", [("storage", "gateway"), ("gateway", "storage")], ids="-then-".join)
+def test_an_upgrade_from_0_2_keeps_versions_and_locks_at_every_step(own_cluster: Cluster, roles: tuple[str, str]) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.2"))
+    cluster.client().create_bucket(Bucket=RECORD["Bucket"], ObjectLockEnabledForBucket=True)
+    bodies: dict[str, bytes] = {}
+    for process in [None, *(process for role in roles for process in cluster.processes(role))]:
+        if process:
+            cluster.replace(process, BIN)
+        gateways = [cluster.client(n) for n in range(len(cluster.s3["endpoints"]))]
+        for s3 in gateways:
+            body = os.urandom(40_000)
+            bodies[write_locked_version(s3, body)] = body
+        for s3 in gateways:
+            check_locked_versions(s3, bodies)
+
+
+def test_an_upgrade_from_0_2_lets_old_gateways_serve_objects_with_newer_checksums(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.2"))
+    cluster.replace(cluster.processes("gateway")[0], BIN)
+    new, old = cluster.client(0), cluster.client(1)
+    target, body = {"Bucket": cluster.s3["bucket"], "Key": "sha512"}, os.urandom(40_000)
+    checksum = new.put_object(**target, Body=body, ChecksumAlgorithm="SHA512")["ChecksumSHA512"]
+    assert old.get_object(**target)["Body"].read() == body
+    old.put_object_tagging(**target, Tagging={"TagSet": [{"Key": "team", "Value": "web"}]})
+    assert new.head_object(**target, ChecksumMode="ENABLED")["ChecksumSHA512"] == checksum
