@@ -1,7 +1,7 @@
-//! The simulator gives the same run for the same seed, passes on some seeds, and finds bugs that were put in on
-//! purpose. One seed of each kind runs with all tests; the others with `deploy/scripts/test.sh simulator`. More seeds:
-//! `hayloft-loadtest sim --seeds 0..500`.
+//! The simulator is deterministic, passes its regression seeds (`seeds/sim.txt`) and finds the planted bugs
+//! (`seeds/planted.txt`). `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
+use clap::ValueEnum;
 use hayloft_loadtest::sim::{Bug, Options, Workload, simulate};
 use std::process::Command;
 
@@ -9,8 +9,10 @@ use std::process::Command;
 const FIRST: u64 = 1_000;
 const OTHERS: std::ops::Range<u64> = 1_001..1_006;
 const SECONDS: u64 = 5;
-/// A broken variant must be found within so many seeds of as many seconds.
-const BROKEN: u64 = 100;
+/// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
+const SEARCHED_SEEDS: u64 = 100;
+/// Planted bugs that `src/sim/staged.rs` finds instead of a seed.
+const STAGED: [Bug; 3] = [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen];
 
 fn options(seed: u64) -> Options {
     Options { seed, seconds: Some(SECONDS), ..Options::default() }
@@ -95,17 +97,45 @@ fn more_seeds_pass_with_k2v() {
     OTHERS.take(2).for_each(items);
 }
 
-/// Seeds that once failed: one in a line, then the virtual seconds (`-`: as the seed draws them), then what it found.
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn seeds_that_once_failed_pass() {
-    for line in include_str!("../seeds/sim.txt").lines().filter(|line| !line.starts_with('#')) {
-        let mut words = line.split_whitespace();
-        let seed = words.next().and_then(|word| word.parse().ok()).expect("a seed");
-        let seconds = words.next().filter(|word| *word != "-").map(|word| word.parse().expect("seconds"));
-        let report = simulate(&Options { seed, seconds, ..Options::default() });
-        assert!(report.passed(), "seed {seed} fails again ({line}):\n{}", report.explain(3));
+/// The lines of a seed file, each with its second column and the options that the first and third give.
+fn seed_lines(file: &str) -> impl Iterator<Item = (&str, &str, Options)> {
+    file.lines().filter(|line| !line.starts_with('#')).map(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [seed, name, seconds, _description, ..] = words[..] else {
+            panic!("a column is missing: {line}")
+        };
+        let seconds = (seconds != "-").then(|| seconds.parse().expect(line));
+        (line, name, Options { seed: seed.parse().expect(line), seconds, ..Options::default() })
+    })
+}
+
+/// Runs the regression seeds of these workloads.
+fn regression_seeds_pass(is_selected: impl Fn(Workload) -> bool) {
+    let (mut ran, mut failures) = (0, Vec::new());
+    for (line, name, options) in seed_lines(include_str!("../seeds/sim.txt")) {
+        let without_k2v = name.strip_suffix("+k2v");
+        let workload = Workload::from_str(without_k2v.unwrap_or(name), false).expect(line);
+        if is_selected(workload) {
+            let report =
+                simulate(&Options { workload: Some(workload), k2v: without_k2v.is_some(), ..options });
+            ran += 1;
+            if !report.passed() {
+                failures.push(format!("{line}\n{}", report.explain(3)));
+            }
+        }
     }
+    assert!(ran > 0, "no seed was selected");
+    assert!(failures.is_empty(), "these seeds fail again:\n{}", failures.join("\n"));
+}
+
+#[test]
+fn regression_seeds_pass_with_versions() {
+    regression_seeds_pass(|workload| workload == Workload::Versions);
+}
+
+#[test]
+fn regression_seeds_pass_with_other_workloads() {
+    regression_seeds_pass(|workload| workload != Workload::Versions);
 }
 
 #[test]
@@ -134,66 +164,30 @@ fn the_same_seed_gives_the_same_log_in_two_processes() {
     assert_eq!(one, other);
 }
 
-/// Tries seeds from `first` on: one that is known to find it soon, so that the test is quick.
-fn is_found(bug: Bug, first: u64, seconds: Option<u64>) {
-    let found = (first..BROKEN).any(|seed| {
-        let report = simulate(&Options { seed, seconds, bug: Some(bug), ..Options::default() });
-        !report.passed()
-    });
-    assert!(found, "no seed from {first} to {BROKEN} finds {bug:?}");
+fn planted_bugs() -> impl Iterator<Item = (Bug, Options)> {
+    let lines = seed_lines(include_str!("../seeds/planted.txt"));
+    lines.map(|(line, name, options)| (Bug::from_str(name, false).expect(line), options))
 }
 
 #[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn nodes_that_acknowledge_before_they_sync_are_found() {
-    is_found(Bug::NoFsync, 31, Some(SECONDS));
+fn planted_bugs_are_found() {
+    let mut missed = Vec::new();
+    for (bug, listed) in planted_bugs() {
+        let finds =
+            |seed: &u64| !simulate(&Options { seed: *seed, bug: Some(bug), ..listed.clone() }).passed();
+        match (listed.seed..listed.seed + SEARCHED_SEEDS).find(finds) {
+            Some(seed) if seed == listed.seed => {}
+            Some(seed) => println!("{bug:?} is now found by seed {seed}: update seeds/planted.txt"),
+            None => missed.push(bug),
+        }
+    }
+    assert!(missed.is_empty(), "none of {SEARCHED_SEEDS} seeds finds {missed:?}");
 }
 
 #[test]
-fn gateways_that_need_no_quorum_are_found() {
-    is_found(Bug::Dangerous, 0, Some(SECONDS));
-}
-
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn nodes_that_release_blocks_too_early_are_found() {
-    is_found(Bug::EarlyBlockDeletion, 9, Some(SECONDS));
-}
-
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn locks_that_nobody_looks_at_are_found() {
-    is_found(Bug::UnheldLocks, 1, Some(SECONDS));
-}
-
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn gateways_that_leave_their_tries_behind_are_found() {
-    is_found(Bug::TriesStay, 0, Some(SECONDS));
-}
-
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn nodes_that_trust_torn_snapshots_are_found() {
-    is_found(Bug::TornReads, 30, None);
-}
-
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn items_that_are_written_twice_are_found() {
-    is_found(Bug::WrittenTwice, 1, Some(SECONDS));
-}
-
-/// The other rules of conditional writes: `sim/staged.rs`.
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn nodes_that_accept_whatever_they_hold_are_found() {
-    is_found(Bug::AcceptWithoutCheck, 0, None);
-}
-
-/// Takes as long as layouts take to change.
-#[test]
-#[ignore = "long: deploy/scripts/test.sh simulator"]
-fn nodes_that_take_requests_of_any_epoch_are_found() {
-    is_found(Bug::DroppedEpochCheck, 45, None);
+fn every_planted_bug_has_a_seed_or_is_staged() {
+    let covered: Vec<Bug> = planted_bugs().map(|(bug, _)| bug).chain(STAGED).collect();
+    for bug in Bug::value_variants() {
+        assert!(covered.contains(bug), "add a seed for {bug:?} to seeds/planted.txt");
+    }
 }
