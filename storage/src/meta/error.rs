@@ -21,12 +21,13 @@ pub enum MetaError {
     )]
     UnknownFormat { found: u16, known: u16 },
     #[error(
-        "metadata: {path} was written by another major version of the engine ({found}); use the release that wrote it"
+        "metadata: {path} is in a format that this release cannot read ({found}) and was left unchanged; use the release that wrote it"
     )]
     UnknownEngineFormat { path: PathBuf, found: String },
     #[error(
-        "metadata: the directory belongs to cluster {found}, not {expected}; check `rpc_secret` and `metadata_dir`. After the \
-         cluster's secret was changed, its file must say `cluster:{found}`"
+        "metadata: the directory belongs to cluster {found}, but `rpc_secret` is that of cluster {expected}. Copy the secret file \
+         unchanged from another machine of this node's cluster (after a secret rotation it includes the line `cluster:{found}`). To move \
+         the node to another cluster and discard its data, empty `metadata_dir` and `data_dir`"
     )]
     OtherCluster { found: ClusterId, expected: ClusterId },
     #[error(

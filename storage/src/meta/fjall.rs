@@ -1,9 +1,9 @@
-//! The metadata engine on fjall: an LSM tree per keyspace behind one journal. The only file that knows
-//! fjall.
+//! The metadata engine on fjall: an LSM tree per keyspace behind one journal. The only module that knows
+//! fjall; `storage/docs/fjall.md` lists its workarounds.
 //!
 //! A commit is one record of the journal; a durable one ends with fdatasync of it, which covers all records
-//! before. (The journal has its full length from the start, so there is seldom more to write than the record; fsync
-//! would write the file's date each time.) Rows are flushed from memory to tables by fjall's own threads. Details (inline data, block
+//! before. (A new journal is preallocated, so that sync writes only the record. A journal that was reopened after a
+//! restart grows with each record, and its syncs are slower.) Rows are flushed from memory to tables by fjall's own threads. Details (inline data, block
 //! lists) are kept in blob files, apart from the tree, so that compaction does not copy them at each level.
 //!
 //! fjall publishes what its own threads do by the same counter as batches, and with it the part of a batch that is in its buffers
@@ -25,6 +25,8 @@ use super::{
 use error::engine_error;
 use files::HeldFiles;
 use upkeep::Blobs;
+#[cfg(test)]
+mod defects;
 mod error;
 mod files;
 mod journals;
@@ -161,7 +163,7 @@ impl FjallEngine {
     /// Opens or creates the directory, whoever's it is.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
         let held = hold(&config.path)?;
-        let damage = journals::mend(&config.path).map_err(io_error("looking at the journals"))?;
+        let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
         let failed = |e| open_error(&config.path, e);
         spin::prevent();
         let db = Database::builder(&config.path)

@@ -5,9 +5,13 @@
 //! never synced. In between others they are damage: rows and promises that the node has acknowledged are gone. So the records
 //! that are whole are kept, the damaged one is taken out, and the caller is told, who then trusts nothing here
 //! ([`crate::meta::format::doubt`]).
+//!
+//! A newer format looks like damage to this parser. So nothing is changed until the directory's version and all its journals are
+//! known to be in the format that it reads.
 
 #![expect(clippy::disallowed_methods, reason = "the engine's own files, before the engine opens them")]
 
+use crate::meta::MetaError;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
@@ -17,16 +21,50 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
+/// The highest known value type (weak tombstone) and compression (LZ4) of an item.
+const MAX_VALUE_TYPE: u8 = 2;
+const MAX_COMPRESSION: u8 = 1;
+/// The contents of the file `version`.
+const VERSION: &[u8] = b"FJL\x03";
+/// Bytes of a record before its items: tag, item count, sequence number.
+const RECORD_HEAD: usize = 1 + 4 + 8;
 /// Ends every record.
 const TRAILER: &[u8] = b"FJL\x03";
 /// What disks write whole or not at all.
 const SECTOR: u64 = 512;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// Brings the journals of a database into a form that fjall opens. What it can't have lost by a power cut, if anything.
-pub(super) fn mend(dir: &Path) -> io::Result<Option<String>> {
-    if !dir.join("version").try_exists()? {
-        return begin_anew(dir).map(|()| None);
+/// Why the journals were not repaired.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RepairError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("unknown format: {0}")]
+    UnknownFormat(String),
+}
+
+impl RepairError {
+    pub(super) fn in_directory(self, dir: &Path) -> MetaError {
+        match self {
+            Self::Io(error) => MetaError::Io { doing: "checking the journals", reason: error.to_string() },
+            Self::UnknownFormat(found) => MetaError::UnknownEngineFormat { path: dir.to_owned(), found },
+        }
+    }
+}
+
+/// Repairs the journals of a database so that fjall opens it. Returns the damage that a power cut cannot explain, if any.
+pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
+    match std::fs::read(dir.join("version")) {
+        Ok(version) if version == VERSION => {}
+        Ok(version) => {
+            let shown = version[..version.len().min(16)].escape_ascii();
+            return Err(RepairError::UnknownFormat(format!("its file `version` says \"{shown}\"")));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            begin_anew(dir)?;
+            return Ok(None);
+        }
+        Err(error) => return Err(error.into()),
     }
     let mut damage = None;
     let journals = list(dir)?;
@@ -36,6 +74,7 @@ pub(super) fn mend(dir: &Path) -> io::Result<Option<String>> {
     if last - first + 1 != journals.len() as u64 {
         damage = Some("one of its journals is gone".to_owned());
     }
+    let mut repairs = Vec::new();
     for (number, path) in &journals {
         let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
         let mut whole = 0;
@@ -50,31 +89,40 @@ pub(super) fn mend(dir: &Path) -> io::Result<Option<String>> {
         let mut rest = Vec::new();
         file.read_to_end(&mut rest)?;
         let rest = written(&rest);
+        if is_unknown_record(rest) {
+            return Err(RepairError::UnknownFormat(format!(
+                "{number}.jnl has a record of an unknown kind at byte {whole}"
+            )));
+        }
         let behind = records_behind_damage(rest)?;
         // All journals but the last were synced to their ends.
         if number != last || !behind.is_empty() || !is_torn(rest, whole) {
             damage = Some(format!("{} is damaged at byte {whole}", path.display()));
         }
-        rewrite(path, whole, &behind)?;
+        repairs.push((path, whole, behind.concat()));
+    }
+    for (path, whole, records) in repairs {
+        rewrite(path, whole, &records)?;
     }
     Ok(damage)
 }
 
-/// A first start that was cut short leaves a journal that the next one would stumble over.
+/// Removes the empty journal that an interrupted first start leaves, which fjall would refuse. It writes `version` before any data.
 fn begin_anew(dir: &Path) -> io::Result<()> {
-    let keyspaces = dir.join("keyspaces");
-    if keyspaces.try_exists()? && std::fs::read_dir(keyspaces)?.next().is_some() {
+    let (keyspaces, journals) = (dir.join("keyspaces"), list(dir)?);
+    let mut has_data = keyspaces.try_exists()? && std::fs::read_dir(keyspaces)?.next().is_some();
+    for (_, path) in &journals {
+        has_data = has_data || !is_zero(&mut File::open(path)?)?;
+    }
+    if has_data {
         let text = format!(
-            "{} holds keyspaces and lacks its file `version`: move it away, then the node begins anew and fetches its rows \
+            "{} holds data and lacks its file `version`: move it away, then the node starts empty and fetches its rows \
              from other nodes",
             dir.display()
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
-    for (_, path) in list(dir)? {
-        std::fs::remove_file(path)?;
-    }
-    Ok(())
+    journals.into_iter().try_for_each(|(_, path)| std::fs::remove_file(path))
 }
 
 /// The journals by number, in order.
@@ -110,7 +158,7 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
     }
     let items = u32::from_le_bytes(take(from)?);
     let _number: [u8; 8] = take(from)?;
-    let mut length = 1 + 4 + 8;
+    let mut length = RECORD_HEAD as u64;
     let mut sum = Xxh3::new();
     for _ in 0..items {
         let tag: [u8; 1] = take(from)?;
@@ -119,6 +167,9 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
             // Kind, compression, keyspace; lengths of the key, the value and the value as it is stored.
             [ITEM] => {
                 let head: [u8; 20] = take(from)?;
+                if head[0] > MAX_VALUE_TYPE || head[1] > MAX_COMPRESSION {
+                    return Ok(None);
+                }
                 sum.update(&head);
                 let key = u16::from_le_bytes([head[10], head[11]]);
                 let value = u32::from_le_bytes([head[16], head[17], head[18], head[19]]);
@@ -152,7 +203,7 @@ fn is_zero(from: &mut impl Read) -> io::Result<bool> {
     }
 }
 
-/// Without the zeros at the end: a journal has its full length from the start.
+/// Without the zeros at the end: a new journal is preallocated.
 fn written(mut bytes: &[u8]) -> &[u8] {
     while let Some(rest) = bytes.strip_suffix(&ZEROS) {
         bytes = rest;
@@ -174,6 +225,18 @@ fn records_behind_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
     Ok(found)
 }
 
+/// Whether `bytes` begin with a record that cannot be parsed although its checksum is right. Damage does not produce that.
+fn is_unknown_record(bytes: &[u8]) -> bool {
+    let (mut sum, mut summed) = (Xxh3::new(), RECORD_HEAD);
+    bytes.first() == Some(&START)
+        && memchr::memmem::find_iter(bytes, TRAILER).any(|trailer| {
+            let Some(end) = trailer.checked_sub(1 + 8).filter(|end| *end > summed) else { return false };
+            sum.update(&bytes[summed..end]);
+            summed = end;
+            bytes[end] == END && bytes[end + 1..trailer] == sum.digest().to_le_bytes()
+        })
+}
+
 /// Whether a journal ends as a power cut leaves it: the last record ends in the middle, or lacks whole sectors. `at`: where
 /// `rest` begins.
 fn is_torn(rest: &[u8], at: u64) -> bool {
@@ -183,7 +246,7 @@ fn is_torn(rest: &[u8], at: u64) -> bool {
 }
 
 /// Keeps the first `whole` bytes of a journal, and these records.
-fn rewrite(path: &Path, whole: u64, records: &[&[u8]]) -> io::Result<()> {
+fn rewrite(path: &Path, whole: u64, records: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     if records.is_empty() {
         file.set_len(whole)?;
@@ -193,9 +256,7 @@ fn rewrite(path: &Path, whole: u64, records: &[&[u8]]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut out = File::create(&new)?;
     io::copy(&mut File::open(path)?.take(whole), &mut out)?;
-    for record in records {
-        out.write_all(record)?;
-    }
+    out.write_all(records)?;
     out.sync_all()?;
     std::fs::rename(&new, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
@@ -232,8 +293,8 @@ mod tests {
         let mut bytes = std::fs::read(&journal).unwrap();
         change(&mut bytes, written);
         std::fs::write(&journal, bytes).unwrap();
-        let damage = mend(dir.path()).unwrap();
-        assert_eq!(mend(dir.path()).unwrap(), None, "mended once and for all");
+        let damage = repair(dir.path()).unwrap();
+        assert_eq!(repair(dir.path()).unwrap(), None, "repaired once and for all");
         let engine = open(dir.path());
         let left = (0..10).filter(|n| engine.get(Space::Queue, &[*n]).unwrap().is_some()).collect();
         (left, damage.is_some())
@@ -271,18 +332,59 @@ mod tests {
         assert_eq!((left.len(), is_damaged), (9, true));
     }
 
+    /// Opening must fail and leave every journal as it was.
+    fn refusal(dir: &Path) -> MetaError {
+        let journals = || -> Vec<_> {
+            list(dir)
+                .unwrap()
+                .into_iter()
+                .map(|(number, path)| (number, std::fs::read(path).unwrap()))
+                .collect()
+        };
+        let before = journals();
+        let error = FjallEngine::open_unclaimed(&Config::new(dir)).err().unwrap();
+        assert!(journals() == before, "a journal was changed");
+        error
+    }
+
+    #[test]
+    fn a_journal_of_another_version_is_left_untouched() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("0.jnl"), "rows in a format of the future").unwrap();
+        assert!(refusal(dir.path()).to_string().contains("lacks its file `version`"));
+        for version in [&b"FJL\x04"[..], b"FJL\x02", b"FJL\x03\x01", b"other", b""] {
+            std::fs::write(dir.path().join("version"), version).unwrap();
+            assert!(matches!(refusal(dir.path()), MetaError::UnknownEngineFormat { .. }), "{version:?}");
+        }
+    }
+
+    #[test]
+    fn an_intact_record_of_an_unknown_kind_leaves_all_journals_untouched() {
+        let item =
+            |value_type: u8, compression: u8| [&[ITEM, value_type, compression][..], &[0; 18]].concat();
+        for items in [b"\x09holds FJL\x03 by chance".to_vec(), item(9, 0), item(0, 9)] {
+            let dir = tempfile::tempdir().unwrap();
+            let sum = xxhash_rust::xxh3::xxh3_64(&items).to_le_bytes();
+            let record = [&[START, 1, 0, 0, 0][..], &[0; 8], &items, &[END], &sum, TRAILER].concat();
+            std::fs::write(dir.path().join("version"), VERSION).unwrap();
+            std::fs::write(dir.path().join("0.jnl"), "damaged").unwrap();
+            std::fs::write(dir.path().join("1.jnl"), record).unwrap();
+            assert!(matches!(refusal(dir.path()), MetaError::UnknownEngineFormat { .. }), "{items:?}");
+        }
+    }
+
     #[test]
     fn journals_that_are_gone_are_missed_and_a_first_start_may_be_cut_short() {
         let dir = tempfile::tempdir().unwrap();
         let (journal, _) = database(dir.path());
         std::fs::remove_file(&journal).unwrap();
-        assert!(mend(dir.path()).unwrap().is_some());
+        assert!(repair(dir.path()).unwrap().is_some());
         database(dir.path());
         std::fs::remove_file(dir.path().join("version")).unwrap();
-        assert!(mend(dir.path()).unwrap_err().to_string().contains("move it away"));
+        assert!(repair(dir.path()).unwrap_err().to_string().contains("move it away"));
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("0.jnl"), [0; 1000]).unwrap();
-        assert_eq!(mend(dir.path()).unwrap(), None);
+        assert_eq!(repair(dir.path()).unwrap(), None);
         database(dir.path());
     }
 }

@@ -79,6 +79,21 @@ mod tests {
         threads.iter().filter_map(of).sum()
     }
 
+    /// How often these threads have slept.
+    fn wakeups(threads: &BTreeSet<PathBuf>) -> u64 {
+        let of = |thread: &PathBuf| {
+            let status =
+                std::fs::read_to_string(thread.join("status")).ok().filter(|s| s.contains("fjall:worker"))?;
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?
+                .trim()
+                .parse::<u64>()
+                .ok()
+        };
+        threads.iter().filter_map(of).sum()
+    }
+
     #[test]
     fn no_thread_spins_while_a_keyspace_is_compacted_and_written_to() {
         prevent();
@@ -104,8 +119,14 @@ mod tests {
                 std::thread::sleep(Duration::from_millis(500));
                 ticks(&ours) < before + 5
             });
+            let polls = (0..100).any(|_| {
+                let before = wakeups(&ours);
+                std::thread::sleep(Duration::from_millis(200));
+                wakeups(&ours) > before + 5
+            });
             MEET.wait();
             assert!(rests);
+            assert!(polls, "fjall's first thread no longer polls its queue: this module can be removed");
         });
     }
 }
