@@ -1,11 +1,13 @@
 //! `hayloft-gateway`: reads its configuration file and runs a gateway until SIGTERM or Ctrl-C.
 
 use crate::daemon;
+use crate::http::tls::{Tls, TlsFiles};
 use clap::Parser;
 use hayloft_common::config::GatewayConfig;
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
-use std::path::PathBuf;
+use hayloft_proto::identity::Identity;
+use std::path::{Path, PathBuf};
 
 /// The name of this daemon as a program of its own.
 pub const NAME: &str = "hayloft-gateway";
@@ -17,6 +19,9 @@ pub struct Arguments {
     /// The TOML configuration file; deploy/config/gateway.example.toml documents every key.
     #[arg(short, long, env = "HAYLOFT_GATEWAY_CONFIG", default_value = "/etc/hayloft/gateway.toml")]
     config: PathBuf,
+    /// Validate the configuration, its certificate and keys, then exit: 0 if it is valid. Starts and changes nothing.
+    #[arg(long)]
+    check: bool,
     /// For tests: pretend that the wall clock is off by this many milliseconds.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "MS")]
     clock_offset_ms: i64,
@@ -33,12 +38,38 @@ fn allow_many_connections() {
     }
 }
 
+/// Loads the files that the configuration names, as a start would.
+async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
+    if let (Some(certificate), Some(key)) = (config.s3_api.tls_cert.clone(), config.s3_api.tls_key.clone()) {
+        Tls::load(&Env::real(), TlsFiles { certificate, key }).await?;
+    }
+    match &config.identity_file {
+        Some(path) if path.exists() => drop(Identity::load(path)?),
+        Some(path) => {
+            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            if let Err(error) = rustix::fs::access(dir, rustix::fs::Access::WRITE_OK) {
+                anyhow::bail!(
+                    "`identity_file`: cannot create {}: {error}; check that its directory exists and is writable",
+                    path.display()
+                );
+            }
+        }
+        None => {}
+    }
+    Ok(())
+}
+
 /// Runs the daemon, or what the arguments say.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
     let loaded = GatewayConfig::open(&arguments.config)?;
     allow_many_connections();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    if arguments.check {
+        runtime.block_on(check_files(&loaded.config))?;
+        println!("{} is valid.", arguments.config.display());
+        return Ok(());
+    }
     runtime.block_on(async {
         let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
         let lines = telemetry.log_lines();

@@ -25,6 +25,9 @@ pub struct Arguments {
         default_value = "/etc/hayloft/storage.toml"
     )]
     config: PathBuf,
+    /// Validate the configuration and its directories, then exit: 0 if it is valid. Starts and changes nothing.
+    #[arg(long, conflicts_with = "print_node_id")]
+    check: bool,
     /// Print this node's id (made at the first start) and exit.
     #[arg(long)]
     print_node_id: bool,
@@ -64,6 +67,10 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
     let loaded = StorageConfig::open(&arguments.config)?;
     let config = loaded.config.clone();
+    if arguments.check {
+        anyhow::ensure!(arguments.command.is_none(), "--check cannot be combined with a subcommand");
+        return check(&config, &arguments.config);
+    }
     if arguments.print_node_id {
         println!("{}", daemon::identity(&config)?.id());
         return Ok(());
@@ -90,6 +97,17 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     });
     runtime.shutdown_timeout(LAST_WORK);
     result
+}
+
+fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
+    let (file, problems) = (file.display(), daemon::check(config)?);
+    for problem in &problems {
+        eprintln!("{file}: {}: {problem}", if problem.is_warning() { "warning" } else { "error" });
+    }
+    let errors = problems.iter().filter(|problem| !problem.is_warning()).count();
+    anyhow::ensure!(errors == 0, "{file} is not valid");
+    println!("{file} is valid.");
+    Ok(())
 }
 
 async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {

@@ -14,6 +14,7 @@ use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
 use crate::notes;
 use crate::observe::{self, Observer};
+use crate::preflight;
 use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
@@ -207,6 +208,10 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
     let server = server::serve(env.clone(), listener, local, secure.clone(), member, service, parts.rpc);
+    if let Some(addr) = parts.rpc_public_addr {
+        // Before gossip starts, so that the cluster does not learn of a node that is refused.
+        probe_public_addr(&env, pool, addr, meta::format::is_unused(&*node.rows.engine)?).await?;
+    }
     disk_watch::watch(&background);
     note_marks::watch(&node);
     membership.start();
@@ -269,13 +274,51 @@ pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
 }
 
-fn disk_configs(dirs: &[DataDir]) -> Vec<DiskConfig> {
-    let disk = |dir: &DataDir| DiskConfig {
-        capacity: dir.capacity,
-        read_only: dir.read_only,
-        ..DiskConfig::path(&dir.path)
+/// Finds the problems of a configuration without starting or writing anything.
+pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> {
+    let key_file = config.metadata_dir.join(IDENTITY_FILE);
+    let key = if key_file.exists() { Identity::load(&key_file)? } else { Identity::generate()? };
+    Ok(preflight::all(
+        config,
+        &blocks::Identity { cluster: config.rpc_secret().cluster_id(), node: key.id() },
+    ))
+}
+
+/// Refuses to start a new node with `problem`. A node that has a layout only logs it: its cluster may depend on it, and may
+/// reach it by a configured address.
+fn refuse_if_new(problem: preflight::Problem, is_new: bool) -> Result<(), preflight::Problem> {
+    if is_new && !problem.is_warning() {
+        return Err(problem);
+    }
+    tracing::warn!("{problem}");
+    Ok(())
+}
+
+/// Checks that no other node answers at this node's public address. Only a new node waits for the result.
+async fn probe_public_addr(
+    env: &Env,
+    pool: Arc<Pool>,
+    addr: String,
+    is_new: bool,
+) -> Result<(), preflight::Problem> {
+    if is_new {
+        return preflight::probe(&pool, &addr).await;
+    }
+    env.spawn("probe public address", async move {
+        if let Err(problem) = preflight::probe(&pool, &addr).await {
+            tracing::warn!("{problem}");
+        }
+    });
+    Ok(())
+}
+
+fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
+    let disk = |dir: &DataDir| {
+        let disk =
+            RealDisk::new(&dir.path).with_preallocation(dir.preallocate.unwrap_or(config.data_preallocate));
+        DiskConfig { capacity: dir.capacity, read_only: dir.read_only, ..DiskConfig::disk(Arc::new(disk)) }
     };
-    dirs.iter().map(disk).collect()
+    config.data_dir.iter().map(disk).collect()
 }
 
 /// Space left free on data disks: the default, but never more than a fiftieth of the smallest.
@@ -307,16 +350,9 @@ pub async fn rebuild_index(
 ) -> anyhow::Result<data_disks::Rebuilt> {
     let (engine, claim) = open_stopped(config)?;
     let identity = blocks::Identity { cluster: claim.cluster, node: claim.node };
-    data_disks::rebuild_stopped(
-        &engine,
-        disk_configs(&config.data_dir),
-        identity,
-        block_config(config),
-        env,
-        progress,
-    )
-    .await
-    .map_err(Into::into)
+    data_disks::rebuild_stopped(&engine, disk_configs(config), identity, block_config(config), env, progress)
+        .await
+        .map_err(Into::into)
 }
 
 /// What became of a directory that an operator wants a stopped node to use.
@@ -330,12 +366,15 @@ pub enum Accepted {
 
 /// Lets a stopped node use the data directory `path` though it is not the one that it knew there, or another node's.
 pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Result<Accepted> {
-    let disks = disk_configs(&config.data_dir);
-    let disk = config.data_dir.iter().zip(&disks).find(|(dir, _)| dir.path == path).map(|(_, disk)| disk);
-    let disk =
-        disk.with_context(|| format!("{} does not stand in data_dir of the configuration", path.display()))?;
+    let resolved = path.canonicalize().ok();
+    let is_meant =
+        |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
+    let dir = config.data_dir.iter().find(is_meant);
+    let path = &dir
+        .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?
+        .path;
     let (engine, meta::Identity { cluster, node }) = open_stopped(config)?;
-    if let Some(was) = blocks::adopt(&*disk.disk, &blocks::Identity { cluster, node })? {
+    if let Some(was) = blocks::adopt(&RealDisk::new(path), &blocks::Identity { cluster, node })? {
         return Ok(Accepted::Adopted(was));
     }
     let was = data_disks::accept(&*engine, path)?;
@@ -380,11 +419,19 @@ pub async fn run(
     let secret = config.rpc_secret().clone();
     let claim = meta::Identity { cluster: secret.cluster_id(), node: key.id() };
     let engine = open_engine(config, &claim)?;
+    let is_new = meta::format::is_unused(&engine)?;
+    preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
+    let disks = disk_configs(config);
+    data_disks::follow_secret(
+        &engine,
+        &disks,
+        &blocks::Identity { cluster: claim.cluster, node: claim.node },
+    )?;
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
         secret,
         engine: Arc::new(engine),
-        disks: disk_configs(&config.data_dir),
+        disks,
         metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
         blocks: block_config(config),
         commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },

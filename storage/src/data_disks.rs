@@ -8,7 +8,7 @@ use crate::blocks::{
     self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskStats, Location, OpenError, ScanDepth,
     ScanItem,
 };
-use crate::meta::format::INDEX_KEY;
+use crate::meta::format::{self, INDEX_KEY};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
 use crate::rounds::{self, BLOCK_SCAN};
 use hayloft_common::env::Env;
@@ -98,6 +98,24 @@ pub async fn open(
     Ok(store)
 }
 
+/// Lets the empty disks of an unused node follow it to the cluster of a corrected secret (see [`format::claim`]). Runs at every
+/// start until the node has a layout, so a crash halfway does no harm.
+pub fn follow_secret(
+    engine: &dyn Engine,
+    disks: &[DiskConfig],
+    identity: &blocks::Identity,
+) -> Result<(), MetaError> {
+    if format::is_unused(engine)? {
+        for disk in disks {
+            // Opening the disk fails in the same way, and decides whether the node starts without it.
+            if let Err(error) = blocks::move_to_cluster(&*disk.disk, identity) {
+                tracing::warn!(%error, "cannot check which cluster a data directory belongs to");
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The node stops in good order: the next start need not look for what a crash leaves.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
@@ -124,11 +142,25 @@ fn disk_key(name: &str) -> Vec<u8> {
     [b"disk:", name.as_bytes()].concat()
 }
 
+/// The keys and disks recorded for `path` in any spelling (`/mnt/a`, `/mnt/a/`), the exact one first.
+fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, MetaError> {
+    let (prefix, exact) = (disk_key(""), disk_key(&path.display().to_string()));
+    let mut known = Vec::new();
+    engine.scan(Space::Node, &KeyRange::prefix(&prefix), Direction::Forward, &mut |key, id| {
+        let name = String::from_utf8_lossy(&key[prefix.len()..]);
+        if let (true, Ok(id)) = (Path::new(&*name) == path, id[..].try_into()) {
+            known.push((key.to_vec(), DiskId(u32::from_le_bytes(id))));
+        }
+        Step::Next
+    })?;
+    known.sort_by_key(|(key, _)| *key != exact);
+    Ok(known)
+}
+
 /// Says of each disk which one this node knew under that name, so that an unmounted disk is not taken for a new one.
 pub fn remember(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<DiskConfig>, MetaError> {
     for disk in &mut disks {
-        let known = engine.get(Space::Node, &disk_key(&disk.disk.name()))?;
-        disk.known_as = known.and_then(|id| id[..].try_into().ok()).map(|id| DiskId(u32::from_le_bytes(id)));
+        disk.known_as = known_at(engine, Path::new(&disk.disk.name()))?.first().map(|(_, id)| *id);
     }
     Ok(disks)
 }
@@ -146,16 +178,17 @@ pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaE
     if batch.is_empty() { Ok(()) } else { engine.commit(batch, true) }
 }
 
-/// Forgets which disk was known at `path`, so that an empty directory there is taken for a new disk. False: none was.
+/// Forgets which disk was known at `path`, so that an empty directory there is taken for a new disk. Returns that disk.
 /// The node must not run.
 pub fn accept(engine: &dyn Engine, path: &Path) -> Result<Option<DiskId>, MetaError> {
-    let key = disk_key(&path.display().to_string());
-    let known = engine.get(Space::Node, &key)?;
-    let Some(id) = known.and_then(|id| id[..].try_into().ok()) else { return Ok(None) };
+    let known = known_at(engine, path)?;
+    let Some(&(_, id)) = known.first() else { return Ok(None) };
     let mut batch = Batch::new();
-    batch.delete(Space::Node, key);
+    for (key, _) in known {
+        batch.delete(Space::Node, key);
+    }
     engine.commit(batch, true)?;
-    Ok(Some(DiskId(u32::from_le_bytes(id))))
+    Ok(Some(id))
 }
 
 /// Rebuilds the index of a node that does not run, from its disks.

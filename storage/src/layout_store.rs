@@ -6,6 +6,7 @@
 //! found again. All changes go through one lock: there is no second writer of these entries. Looking up a state
 //! takes no lock.
 
+use crate::meta::format::{LAYOUT_KEY as REGISTER_KEY, STAGED_KEY};
 use crate::meta::{Batch, Engine, MetaError, Space};
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -20,9 +21,7 @@ use hayloft_common::layout::{
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-const REGISTER_KEY: &[u8] = b"layout";
 const HOLDINGS_KEY: &[u8] = b"partitions";
-const STAGED_KEY: &[u8] = b"staged";
 const INCARNATION_KEY: &[u8] = b"incarnation";
 
 /// Epochs that a node which goes on alone leaves out.

@@ -17,6 +17,7 @@ pub mod meta;
 pub mod node;
 pub mod notes;
 pub mod observe;
+pub mod preflight;
 pub mod rounds;
 pub mod serve;
 pub mod snapshot;

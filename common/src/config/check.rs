@@ -6,6 +6,7 @@ use super::problem::Problem;
 use super::rpc_secret::{RpcSecret, RpcSecretError};
 use super::secret::Source;
 use super::secret::{EnvVars, Secret};
+use std::net::SocketAddr;
 use std::path::Path;
 use toml::Spanned;
 use toml::de::DeTable;
@@ -17,6 +18,8 @@ pub(super) struct Check<'a> {
     pub(super) env: EnvVars<'a>,
     pub(super) allow_world_readable: bool,
     pub(super) problems: Vec<Problem>,
+    /// The listen addresses seen so far, with their keys.
+    pub(super) listeners: Vec<(SocketAddr, String)>,
 }
 
 impl Check<'_> {
@@ -41,18 +44,41 @@ impl Check<'_> {
         }
     }
 
-    /// An address to listen on.
+    /// An address to listen on, which no other key may have.
     pub(super) fn bind_addr(&mut self, path: &str, addr: &str) {
-        if addr.parse::<std::net::SocketAddr>().is_err() {
+        let Ok(parsed) = addr.parse::<SocketAddr>() else {
             let text = format!(
                 "`{addr}` is not an address to listen on: write IP:PORT, such as \"[::]:3900\" or \"127.0.0.1:3900\""
             );
-            self.fail(path, text);
+            return self.fail(path, text);
+        };
+        if let Some((_, other)) =
+            self.listeners.iter().find(|(taken, _)| *taken == parsed && parsed.port() != 0)
+        {
+            self.fail(path, format!("`{other}` listens on {addr} too: give each its own port"));
         }
+        self.listeners.push((parsed, path.to_owned()));
+    }
+
+    /// Refuses a path that relies on shell expansion, which would create a directory named `~` or `$HOME`. Returns whether the
+    /// path is usable.
+    pub(super) fn path(&mut self, key: &str, path: &Path) -> bool {
+        let text = path.to_string_lossy();
+        let Some(sign) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else { return true };
+        let mut problem =
+            format!("`{text}` begins with `{sign}`, which only a shell expands: write the absolute path");
+        if path.exists() {
+            problem += ". A file or directory of that literal name exists in the working directory: to keep using it, put `./` in front";
+        }
+        self.fail(key, problem);
+        false
     }
 
     /// Fetches a secret; problems are noted.
     pub(super) fn secret(&mut self, path: &str, source: &Source<'_>) -> Option<String> {
+        if source.file.is_some_and(|file| !self.path(&format!("{path}_file"), file)) {
+            return None;
+        }
         match source.resolve(self.env, self.allow_world_readable) {
             Ok(secret) => secret,
             Err(error) => {

@@ -83,7 +83,8 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
     }
     let mut config: T = variables.deserialize(&file, &origin).map_err(syntax)?;
     let allow_world_readable = config.allow_world_readable() || env_allows(env);
-    let mut check = Check { origin: &origin, table: &table, env, allow_world_readable, problems };
+    let mut check =
+        Check { origin: &origin, table: &table, env, allow_world_readable, problems, listeners: Vec::new() };
     config.complete(&mut check);
     if check.problems.is_empty() { Ok((config, keys::all_set(&table))) } else { Err(check.problems) }
 }

@@ -541,6 +541,15 @@ impl File for GatewayConfig {
         }
         self.check_sizes(check);
         self.check_s3(check);
+        for (key, file) in [
+            ("identity_file", &self.identity_file),
+            ("s3_api.tls_cert", &self.s3_api.tls_cert),
+            ("s3_api.tls_key", &self.s3_api.tls_key),
+        ] {
+            if let Some(file) = file {
+                check.path(key, file);
+            }
+        }
         if let Some(addr) = &self.s3_web.bind_addr {
             check.bind_addr("s3_web.bind_addr", addr);
         }

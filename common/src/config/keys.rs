@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
-/// Keys of Garage's file that mean something else here, or nothing, and what to do instead.
-const HINTS: [(&str, &str); 9] = [
+/// Keys that people expect, mostly from Garage's file, and what to do instead.
+const HINTS: [(&str, &str); 10] = [
     ("replication_factor", "it belongs to the layout: `hayloft layout config --replication-factor N`"),
     ("replication_mode", "it belongs to the layout: `hayloft layout config --replication-factor N`"),
     ("db_engine", "there is one engine; leave it out"),
@@ -21,6 +21,11 @@ const HINTS: [(&str, &str); 9] = [
     ("use_local_tz", "lifecycle rules follow UTC; leave it out"),
     ("trace_sink", "it is `otlp_endpoint` in the section [trace]"),
     ("capacity", "it belongs to the layout: `hayloft layout assign NODE -z ZONE -c CAPACITY`"),
+    (
+        "zone",
+        "a storage node's zone belongs to the layout: `hayloft layout assign NODE -z ZONE -c CAPACITY`; a gateway's `zone` goes \
+         before the first section of its file",
+    ),
     ("tags", "they belong to the layout: `hayloft layout assign NODE -t TAG`"),
     ("rpc_bind_outgoing", "gateways and nodes dial from any address; leave it out"),
 ];

@@ -10,6 +10,7 @@
 
 mod check;
 mod console;
+mod data_dir;
 mod environment;
 mod file;
 mod gateway;
@@ -26,6 +27,7 @@ mod storage;
 mod workers;
 
 pub use console::ConsoleConfig;
+pub use data_dir::{DataDir, Preallocate};
 pub use gateway::{
     BlockRelay, CacheConfig, Compression, GatewayAdmin, GatewayConfig, K2vApiConfig, LimitsConfig,
     S3ApiConfig, UnknownNames,
@@ -37,7 +39,7 @@ pub use problem::{ConfigError, Problem};
 pub use reload::Loaded;
 pub use rpc_secret::{RpcSecret, RpcSecretError};
 pub use secret::{EnvVars, Secret, SecretError, read_file as read_secret_file};
-pub use storage::{DataDir, StorageAdmin, StorageConfig};
+pub use storage::{StorageAdmin, StorageConfig};
 pub use workers::WorkerSettings;
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The file of a storage node. Keys that Garage has too keep its names and meaning.
 
 use super::check::Check;
+use super::data_dir::{self, DataDir, Preallocate};
 use super::file::{File, parse};
 use super::known::Known;
 use super::log::{LogConfig, TraceConfig};
@@ -10,9 +11,9 @@ use super::problem::{ConfigError, Problem};
 use super::reload::Loaded;
 use super::rpc_secret::RpcSecret;
 use super::secret::{Secret, Source};
-use super::size::{de_option_size, de_size, format_size};
+use super::size::{de_size, format_size};
 use super::workers::WorkerSettings;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,7 @@ pub struct StorageConfig {
     /// The directory of the metadata engine, the node's identity and its copy of the layout.
     pub metadata_dir: PathBuf,
     /// The directories of blocks, one for each disk; at least one can be written.
-    #[serde(deserialize_with = "de_data_dirs")]
+    #[serde(deserialize_with = "data_dir::deserialize")]
     pub data_dir: Vec<DataDir>,
     /// Metadata writes are on stable storage before they are acknowledged. Off: a power cut may lose
     /// acknowledged writes.
@@ -32,6 +33,9 @@ pub struct StorageConfig {
     /// The same for blocks.
     #[serde(default = "yes")]
     pub data_fsync: bool,
+    /// Whether segment files are filled with zeros ahead of the blocks.
+    #[serde(default)]
+    pub data_preallocate: Preallocate,
     /// Memory for cached metadata, in bytes: 8 MiB to 1 TiB.
     #[serde(default = "default_meta_cache", deserialize_with = "de_size")]
     pub meta_cache_size: u64,
@@ -42,8 +46,7 @@ pub struct StorageConfig {
     /// The address for peers and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
-    /// `host:port` at which others reach this node; may be a DNS name. None: the bind address, if it is
-    /// not a wildcard.
+    /// `host:port` at which others reach this node; may be a DNS name. None: the bind address.
     #[serde(default)]
     pub rpc_public_addr: Option<String>,
     /// Processes of the same user on this machine reach the node by a socket that never leaves the kernel, without
@@ -74,21 +77,6 @@ pub struct StorageConfig {
     /// The secret, wherever it came from.
     #[serde(skip)]
     resolved_rpc_secret: Option<RpcSecret>,
-}
-
-/// One directory of blocks.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct DataDir {
-    /// The directory, on a disk of its own.
-    pub path: PathBuf,
-    /// Bytes to use; weighs the disks of a node against each other. `None` only for a single directory
-    /// or a read-only one.
-    #[serde(default, deserialize_with = "de_option_size")]
-    pub capacity: Option<u64>,
-    /// Its blocks are read and moved away; nothing is written.
-    #[serde(default)]
-    pub read_only: bool,
 }
 
 /// The HTTP port for health and metrics.
@@ -138,27 +126,6 @@ fn default_rpc_bind() -> String {
     "[::]:3901".into()
 }
 
-/// A path, or a list of tables.
-fn de_data_dirs<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<DataDir>, D::Error> {
-    struct Dirs;
-    impl<'de> serde::de::Visitor<'de> for Dirs {
-        type Value = Vec<DataDir>;
-
-        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a path, or a list of { path = …, capacity = … } or { path = …, read_only = true }")
-        }
-
-        fn visit_str<E: serde::de::Error>(self, path: &str) -> Result<Self::Value, E> {
-            Ok(vec![DataDir { path: path.into(), capacity: None, read_only: false }])
-        }
-
-        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, seq: A) -> Result<Self::Value, A::Error> {
-            Vec::deserialize(serde::de::value::SeqAccessDeserializer::new(seq))
-        }
-    }
-    d.deserialize_any(Dirs)
-}
-
 impl StorageConfig {
     /// Reads, checks and completes the file at `path`, with the variables of this process.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
@@ -179,9 +146,10 @@ impl StorageConfig {
     pub fn new(metadata_dir: &Path, data_dir: &Path, rpc_secret: RpcSecret) -> Self {
         Self {
             metadata_dir: metadata_dir.into(),
-            data_dir: vec![DataDir { path: data_dir.into(), capacity: None, read_only: false }],
+            data_dir: vec![DataDir::new(data_dir)],
             metadata_fsync: true,
             data_fsync: true,
+            data_preallocate: Preallocate::default(),
             meta_cache_size: default_meta_cache(),
             rpc_secret: None,
             rpc_secret_file: None,
@@ -213,38 +181,6 @@ impl StorageConfig {
     fn is_trial(&self) -> bool {
         let is_here = |addr: &String| addr.parse().is_ok_and(|addr: SocketAddr| addr.ip().is_loopback());
         is_here(&self.rpc_bind_addr) && self.rpc_public_addr.as_ref().is_none_or(is_here)
-    }
-
-    fn check_data_dirs(&self, check: &mut Check<'_>) {
-        if self.data_dir.is_empty() {
-            check.fail("data_dir", "give at least one directory".into());
-        } else if self.data_dir.iter().all(|dir| dir.read_only) {
-            check.fail("data_dir", "every directory is read-only: new blocks have no place".into());
-        }
-        for (i, dir) in self.data_dir.iter().enumerate() {
-            let path = dir.path.display();
-            if dir.path.as_os_str().is_empty() {
-                check.fail("data_dir", "a directory's path is empty".into());
-            }
-            if self.data_dir[..i].iter().any(|other| other.path == dir.path) {
-                check.fail("data_dir", format!("{path} is given twice"));
-            }
-            if dir.path == self.metadata_dir {
-                check.fail("data_dir", format!("{path} is also `metadata_dir`: give each its own directory"));
-            }
-            if dir.read_only && dir.capacity.is_some() {
-                check.fail("data_dir", format!("{path} is read-only: leave its capacity out"));
-            }
-            if dir.capacity == Some(0) {
-                check.fail("data_dir", format!("{path} has capacity 0: say read_only = true to empty it"));
-            }
-            if self.data_dir.len() > 1 && !dir.read_only && dir.capacity.is_none() {
-                check.fail(
-                    "data_dir",
-                    format!("{path} needs a capacity, since there are several directories"),
-                );
-            }
-        }
     }
 }
 
@@ -281,7 +217,11 @@ impl File for StorageConfig {
         if self.metadata_dir.as_os_str().is_empty() {
             check.fail("metadata_dir", "the path is empty".into());
         }
-        self.check_data_dirs(check);
+        check.path("metadata_dir", &self.metadata_dir);
+        if let Some(dir) = &self.metadata_snapshots_dir {
+            check.path("metadata_snapshots_dir", dir);
+        }
+        data_dir::check(&self.data_dir, &self.metadata_dir, check);
         check.range("meta_cache_size", self.meta_cache_size, 8 << 20, 1 << 40, format_size);
         check.bind_addr("rpc_bind_addr", &self.rpc_bind_addr);
         if let Some(addr) = &self.rpc_public_addr

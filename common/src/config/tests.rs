@@ -125,6 +125,61 @@ fn data_directories_are_checked() {
 }
 
 #[test]
+fn data_dir_takes_a_list_of_paths() {
+    let with = |dirs: &str| storage(&format!("metadata_dir = '/m'\ndata_dir = {dirs}\n"));
+    assert_eq!(with("['/a', '/b']").unwrap().data_dir, [DataDir::new("/a"), DataDir::new("/b")]);
+    let dirs = with("['/a', { path = '/b', preallocate = 'never' }]").unwrap().data_dir;
+    assert_eq!((dirs[0].preallocate, dirs[1].preallocate), (None, Some(Preallocate::Never)));
+    assert!(only(with("['/a', 5]")).contains("expected a path, or a table"));
+    assert!(only(with("['/a', '/a/']")).contains("given twice"));
+}
+
+#[test]
+fn layout_settings_in_a_storage_file_point_to_the_layout_command() {
+    for key in ["zone", "capacity", "tags"] {
+        let error = only(storage(&format!("{}{key} = 'x'\n", minimal_storage())));
+        assert!(error.contains("hayloft layout assign"), "{error}");
+    }
+}
+
+/// Finds path keys by their names, so that a new one is covered too.
+#[test]
+fn no_path_may_rely_on_shell_expansion() {
+    fn check<T: File + fmt::Debug>(required: &[(&str, &str)]) -> usize {
+        let is_path =
+            |key: &String| ["_dir", "_file", "tls_cert", "tls_key"].iter().any(|end| key.ends_with(end));
+        let keys: Vec<_> = known_keys(&T::known()).into_iter().filter(is_path).collect();
+        for key in &keys {
+            for path in ["~", "~/hay", "~alice/hay", "$HOME/hay"] {
+                let mut lines = vec![format!("{key} = '{path}'")];
+                lines.extend(
+                    required
+                        .iter()
+                        .filter(|(name, _)| name != key)
+                        .map(|(name, value)| format!("{name} = {value}")),
+                );
+                let problems = parse::<T>(&lines.join("\n"), &env).unwrap_err();
+                let expected = format!("`{key}`: `{path}` begins with");
+                assert!(problems.iter().any(|problem| problem.text.starts_with(&expected)), "{problems:?}");
+            }
+        }
+        keys.len()
+    }
+    assert!(check::<StorageConfig>(&[("metadata_dir", "'/m'"), ("data_dir", "'/d'")]) >= 5);
+    assert!(check::<GatewayConfig>(&[("storage_peers", "['a:1']")]) >= 7);
+    storage("metadata_dir = './~/m'\ndata_dir = '/srv/~d'\n").unwrap();
+}
+
+#[test]
+fn two_listeners_cannot_share_an_address() {
+    let text = |addr: &str| {
+        format!("{}s3_api.api_bind_addr = '{addr}'\nk2v_api.api_bind_addr = '{addr}'", minimal_gateway())
+    };
+    assert!(only(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` listens on [::]:3900 too"));
+    gateway(&text("127.0.0.1:0")).unwrap();
+}
+
+#[test]
 fn a_missing_or_malformed_secret_is_refused() {
     let none = |_: &str| None;
     assert!(only(parse::<StorageConfig>(&minimal_storage(), &none)).contains("no secret is set"));

@@ -5,7 +5,7 @@
 //! written last, by rename, so a directory that has one is complete.
 
 use super::error::OpenError;
-use super::format::{BLOCKS, FORMAT, SEGMENTS, TMP, crc32c};
+use super::format::{BLOCKS, FORMAT, HEADER, SEGMENTS, TMP, crc32c};
 use super::index::DiskId;
 use crate::disk::{Access, Disk};
 use hayloft_common::id::{ClusterId, NodeId};
@@ -107,15 +107,61 @@ pub(super) fn read(disk: &dyn Disk, identity: &Identity) -> Result<Option<DiskId
     load(disk)?.map(|marker| marker.check(&disk.name(), identity)).transpose()
 }
 
+impl MarkError {
+    fn for_operator(self, disk: &dyn Disk) -> OpenError {
+        match self {
+            Self::Refused(error) => error,
+            Self::Failed(reason) | Self::Damaged(reason) => OpenError::NoMarker { disk: disk.name(), reason },
+        }
+    }
+}
+
+/// Whether a node could use the directory. Writes nothing.
+pub fn inspect(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
+    let inspect = || match load(disk)? {
+        Some(marker) if is_movable(disk, &marker, identity)? => Ok(()),
+        Some(marker) => marker.check(&disk.name(), identity).map(drop),
+        None if disk.exists("")? => need_empty(disk),
+        None => Ok(()),
+    };
+    inspect().map_err(|error| error.for_operator(disk))
+}
+
+/// Moves a directory that this node marked under another cluster secret to the cluster of `identity`, unless it holds blocks.
+pub fn move_to_cluster(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
+    let rewrite = || match load(disk)? {
+        Some(marker) if is_movable(disk, &marker, identity)? => {
+            let id = marker.check(&disk.name(), &Identity { cluster: marker.cluster, ..*identity })?;
+            write(disk, identity, id)
+        }
+        _ => Ok(()),
+    };
+    rewrite().map_err(|error| error.for_operator(disk))
+}
+
+fn is_movable(disk: &dyn Disk, marker: &Marker, identity: &Identity) -> io::Result<bool> {
+    Ok(marker.node == identity.node && marker.cluster != identity.cluster && !holds_blocks(disk)?)
+}
+
+/// Segments that were only preallocated have nothing but zeros after their header.
+fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
+    const CHUNK: usize = 1 << 20;
+    let zeros = vec![0; CHUNK];
+    for entry in disk.list(SEGMENTS)? {
+        let file = disk.open(&format!("{SEGMENTS}/{}", entry.name), Access::Read)?;
+        for offset in (HEADER as u64..file.len()?).step_by(CHUNK) {
+            if !zeros.starts_with(&file.read_range(offset, CHUNK)?) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(first_file(disk, BLOCKS)?.is_some())
+}
+
 /// Makes a directory of another node of this cluster, which is gone for good, one of this node's. Returns whose it was, if
 /// it was another's. Nobody may use it meanwhile.
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
-    let failed = |error: MarkError| match error {
-        MarkError::Refused(error) => error,
-        MarkError::Failed(reason) | MarkError::Damaged(reason) => {
-            OpenError::NoMarker { disk: disk.name(), reason }
-        }
-    };
+    let failed = |error: MarkError| error.for_operator(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
     let was = Identity { cluster: identity.cluster, node: marker.node };
     let id = marker.check(&disk.name(), &was).map_err(failed)?;

@@ -40,7 +40,7 @@ pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
 pub use index::{BlockIndex, DiskId, Location, LocationError, MemoryIndex, Place};
-pub use marker::{Identity, MARKER, adopt};
+pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
 pub use scan::{Noted, Notes, Scan, ScanDepth, ScanItem};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;

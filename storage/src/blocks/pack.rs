@@ -8,8 +8,8 @@
 //! bytes and is passed over by scans. Within a run, a batch whose write failed is overwritten by the
 //! next: nobody was told of it.
 //!
-//! **Into room made ahead**: on a hard disk a sync costs a quarter if the bytes before it went where something was written
-//! before, since then the file system has nothing to note. So on such disks a segment's length is filled with zeros while
+//! **Preallocation**: on a hard disk a sync costs a quarter if the bytes before it went where something was written
+//! before, since then the file system has nothing to note. So on such disks (`disk::preallocation`) a segment's length is filled with zeros while
 //! nobody writes (the rest of this one, and the beginning of the next), and some room behind small batches when there is none left.
 //! The zeros are no part of the segment: its end is that of the last batch, and a stop in good order cuts them off.
 
@@ -248,7 +248,8 @@ impl PackWriter {
         let size: usize = batch.iter().map(Pending::size).sum();
         let end = current.tail + size as u64;
         self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
-        let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_room() {
+        let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_preallocation()
+        {
             self.segment_size.saturating_sub(end).min(end.clamp(AHEAD, MOST_AHEAD)) as usize
         } else {
             0

@@ -84,6 +84,7 @@ impl Volume {
         identity: Identity,
         config: Arc<BlockConfig>,
     ) -> Self {
+        disk.examine_device();
         let name = disk.name();
         let mut monitor = Monitor::new(read_only);
         let segments = Self::list(&*disk, &name, &mut monitor);
@@ -472,7 +473,7 @@ impl Volume {
         let is_idle = self.seen.swap(batches, Ordering::Relaxed) == batches;
         let least = self.config.segment_size.saturating_mul(ROOM_SHARE);
         let has_space = || self.refresh().is_some_and(|(_, available)| available >= least);
-        if !is_idle || !self.config.data_fsync || !self.disk.wants_room() {
+        if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
         let most = if batches < LITTLE_USED.0 { LITTLE_USED.1 } else { u64::MAX };

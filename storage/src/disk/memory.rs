@@ -373,7 +373,7 @@ impl Disk for MemoryDisk {
         Ok(Space { total: state.capacity, available: state.capacity.saturating_sub(state.used()) })
     }
 
-    fn wants_room(&self) -> bool {
+    fn wants_preallocation(&self) -> bool {
         self.state.lock().wants_room
     }
 

@@ -13,6 +13,7 @@
 //! any order, in pieces.
 
 mod memory;
+mod preallocation;
 mod real;
 
 pub use memory::MemoryDisk;
@@ -76,8 +77,10 @@ pub trait Disk: Send + Sync + 'static {
     fn file_name(&self, _path: &str) -> Option<String> {
         None
     }
-    /// Whether syncs are slow enough that it pays to write into room that was filled before.
-    fn wants_room(&self) -> bool {
+    /// Called whenever the directory is taken into use, since another device may have been mounted there.
+    fn examine_device(&self) {}
+    /// Whether segments should be filled with zeros ahead of the blocks.
+    fn wants_preallocation(&self) -> bool {
         false
     }
     /// A number for the file system that the directory is on, or would be on if it were made anew. It tells a directory

@@ -7,7 +7,8 @@
 //! first file and written the ordinary way: some refuse to open the file so, others (pools of disks such as mergerfs, or ZFS
 //! on a kernel with large pages) only the write.
 
-use super::{Access, Disk, DiskFile, Entry, Space, create_with};
+use super::{Access, Disk, DiskFile, Entry, Space, create_with, preallocation};
+use hayloft_common::config::Preallocate;
 use hayloft_common::file;
 use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions};
@@ -37,6 +38,9 @@ pub struct RealDisk {
     direct: AtomicBool,
     buffers: Mutex<Vec<Vec<u8>>>,
     syncs: Arc<SyncTime>,
+    preallocate: Preallocate,
+    /// Whether the device and file system suit preallocation; `None` before they were examined.
+    suits_preallocation: Mutex<Option<bool>>,
 }
 
 struct RealFile {
@@ -80,7 +84,14 @@ impl RealDisk {
             direct: AtomicBool::new(cfg!(target_os = "linux")),
             buffers: Mutex::default(),
             syncs: Arc::default(),
+            preallocate: Preallocate::default(),
+            suits_preallocation: Mutex::default(),
         }
+    }
+
+    /// The same directory with the operator's choice about preallocation.
+    pub fn with_preallocation(self, preallocate: Preallocate) -> Self {
+        Self { preallocate, ..self }
     }
 
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
@@ -234,8 +245,27 @@ impl Disk for RealDisk {
         std::path::absolute(self.at(path)).ok()?.into_os_string().into_string().ok()
     }
 
-    fn wants_room(&self) -> bool {
-        self.syncs.are_slow()
+    fn examine_device(&self) {
+        let decision = match self.preallocate {
+            Preallocate::Always => Ok("on: the configuration says \"always\""),
+            Preallocate::Never => Err("the configuration says \"never\"".to_owned()),
+            Preallocate::Auto => preallocation::examine(&self.root)
+                .map(|()| "on while syncs are slow: a rotating disk under ext4 or XFS")
+                .map_err(|reason| reason.to_string()),
+        };
+        if self.suits_preallocation.lock().replace(decision.is_ok()) != Some(decision.is_ok()) {
+            let decision = decision.map_or_else(|reason| format!("off: {reason}"), str::to_owned);
+            tracing::info!(disk = self.name(), "preallocation (data_preallocate) is {decision}");
+        }
+    }
+
+    fn wants_preallocation(&self) -> bool {
+        match self.preallocate {
+            Preallocate::Always => true,
+            Preallocate::Never => false,
+            // Fast syncs reveal an SSD in a USB enclosure or a RAID controller's cache, which both claim to rotate.
+            Preallocate::Auto => self.syncs.are_slow() && *self.suits_preallocation.lock() == Some(true),
+        }
     }
 
     fn file_system(&self) -> io::Result<Option<u64>> {
@@ -372,6 +402,23 @@ mod tests {
                 disk.create_filled(&name, &[b"again"], false).is_err(),
                 "an existing file is not overwritten"
             );
+        }
+    }
+
+    #[test]
+    fn automatic_preallocation_needs_a_suitable_device_and_slow_syncs() {
+        use Preallocate::{Always, Auto, Never};
+        for (setting, suits, sync_us, expected) in [
+            (Auto, true, SLOW_SYNC_US, true),
+            (Auto, true, 100, false),
+            (Auto, false, SLOW_SYNC_US, false),
+            (Always, false, 100, true),
+            (Never, true, SLOW_SYNC_US, false),
+        ] {
+            let disk = RealDisk::new("unused").with_preallocation(setting);
+            *disk.suits_preallocation.lock() = Some(suits);
+            disk.syncs.0.store(sync_us, Ordering::Relaxed);
+            assert_eq!(disk.wants_preallocation(), expected, "{setting:?} {suits} {sync_us}");
         }
     }
 

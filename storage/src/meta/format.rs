@@ -32,17 +32,15 @@ impl Format for Record {
 }
 
 /// Checks that the engine's data is of a known format and belongs to `identity`; marks it if it is empty.
+/// A node that is [unused](is_unused) moves to the cluster of `identity`, so that a wrong secret can be corrected.
 /// Call it before any other use.
 pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {
     let Some(bytes) = engine.get(Space::Node, RECORD_KEY)? else {
-        if let Some(space) = first_used(engine)? {
+        if let Some(space) = first_used(engine, Space::ALL)? {
             let reason = format!("it holds `{}` entries but no format record", space.name());
             return Err(MetaError::corrupt("the metadata directory", reason));
         }
-        let record = Record { format: FORMAT, cluster: identity.cluster, node: identity.node };
-        let mut batch = Batch::new();
-        batch.put(Space::Node, RECORD_KEY, codec::encode(&record));
-        return engine.commit(batch, true);
+        return write_record(engine, identity);
     };
     let record: Record = codec::decode(&bytes).map_err(|e| match e {
         codec::CodecError::UnknownFormat { found, .. } => {
@@ -54,6 +52,13 @@ pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> 
         return Err(MetaError::UnknownFormat { found: record.format, known: FORMAT });
     }
     if record.cluster != identity.cluster {
+        if record.node == identity.node && is_unused(engine)? {
+            tracing::warn!(
+                from = %record.cluster, to = %identity.cluster,
+                "rpc_secret has changed; this node has no layout and no data, so it joins the cluster of the new secret"
+            );
+            return write_record(engine, identity);
+        }
         return Err(MetaError::OtherCluster { found: record.cluster, expected: identity.cluster });
     }
     if record.node != identity.node {
@@ -61,6 +66,29 @@ pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> 
     }
     Ok(())
 }
+
+fn write_record(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {
+    let record = Record { format: FORMAT, cluster: identity.cluster, node: identity.node };
+    let mut batch = Batch::new();
+    batch.put(Space::Node, RECORD_KEY, codec::encode(&record));
+    // Changes that were staged in one cluster mean nothing in another.
+    if engine.get(Space::Node, STAGED_KEY)?.is_some() {
+        batch.delete(Space::Node, STAGED_KEY);
+    }
+    engine.commit(batch, true)
+}
+
+/// Whether the node has never learned or voted on a layout, and has no rows or blocks.
+pub fn is_unused(engine: &dyn Engine) -> Result<bool, MetaError> {
+    let data = Space::ALL.into_iter().filter(|space| *space != Space::Node);
+    Ok(engine.get(Space::Node, LAYOUT_KEY)?.is_none() && first_used(engine, data)?.is_none())
+}
+
+/// The layout register, written when the node first learns or votes on a layout.
+pub const LAYOUT_KEY: &[u8] = b"layout";
+
+/// The staged layout changes.
+pub const STAGED_KEY: &[u8] = b"staged";
 
 /// The entry that says that the metadata may lack something that the node has acknowledged, and why. Its name is that of the
 /// first reason: a snapshot that was put back, whose value is its date in milliseconds.
@@ -96,8 +124,11 @@ pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
     engine.commit(batch, true)
 }
 
-fn first_used(engine: &dyn Engine) -> Result<Option<Space>, MetaError> {
-    for space in Space::ALL {
+fn first_used(
+    engine: &dyn Engine,
+    spaces: impl IntoIterator<Item = Space>,
+) -> Result<Option<Space>, MetaError> {
+    for space in spaces {
         let mut used = false;
         engine.scan(space, &KeyRange::all(), Direction::Forward, &mut |_, _| {
             used = true;
@@ -118,6 +149,28 @@ mod tests {
 
     const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
 
+    fn put(engine: &dyn Engine, space: Space, key: &'static [u8]) {
+        let mut batch = Batch::new();
+        batch.put(space, key, "value");
+        engine.commit(batch, true).unwrap();
+    }
+
+    #[test]
+    fn only_an_unused_node_moves_to_another_cluster() {
+        let moved = Identity { cluster: ClusterId([9; 16]), ..OURS };
+        for space in Space::ALL {
+            let engine = MemoryDisk::new().open().unwrap();
+            claim(&engine, &OURS).unwrap();
+            put(&engine, Space::Node, STAGED_KEY);
+            assert!(claim(&engine, &Identity { node: NodeId([9; 32]), ..moved }).is_err());
+            claim(&engine, &moved).unwrap();
+            assert_eq!(engine.get(Space::Node, STAGED_KEY).unwrap(), None);
+            put(&engine, space, LAYOUT_KEY);
+            let refusal = MetaError::OtherCluster { found: moved.cluster, expected: OURS.cluster };
+            assert_eq!(claim(&engine, &OURS), Err(refusal), "{space:?}");
+        }
+    }
+
     #[test]
     fn the_record_keeps_its_form() {
         crate::forms::check::<Record>();
@@ -133,6 +186,7 @@ mod tests {
             claim(&engine, &Identity { node: other, ..OURS }),
             Err(MetaError::OtherNode { found: OURS.node, expected: other })
         );
+        put(&engine, Space::Node, LAYOUT_KEY);
         let cluster = ClusterId([9; 16]);
         assert_eq!(
             claim(&engine, &Identity { cluster, ..OURS }),

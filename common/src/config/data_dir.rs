@@ -1,0 +1,123 @@
+//! The `data_dir` key of a storage node: one path, or a list of paths and tables.
+
+use super::check::Check;
+use super::size::de_option_size;
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// One directory of blocks.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DataDir {
+    /// The directory, on a disk of its own.
+    pub path: PathBuf,
+    /// Bytes to use; weighs the disks of a node against each other. `None`: the size of its file system.
+    #[serde(default, deserialize_with = "de_option_size")]
+    pub capacity: Option<u64>,
+    /// Its blocks are read and moved away; nothing is written.
+    #[serde(default)]
+    pub read_only: bool,
+    /// Overrides `data_preallocate` for this directory.
+    #[serde(default)]
+    pub preallocate: Option<Preallocate>,
+}
+
+/// Whether segment files are filled with zeros before blocks are written to them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Preallocate {
+    /// Only on rotating disks under ext4 or XFS.
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
+impl DataDir {
+    /// A writable directory that may fill its file system.
+    pub(super) fn new(path: impl Into<PathBuf>) -> Self {
+        Self { path: path.into(), capacity: None, read_only: false, preallocate: None }
+    }
+}
+
+/// An item of the list: a path or a table.
+struct Item(DataDir);
+
+impl<'de> Deserialize<'de> for Item {
+    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
+        struct PathOrTable;
+        impl<'de> Visitor<'de> for PathOrTable {
+            type Value = DataDir;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a path, or a table such as { path = \"/mnt/disk1\", capacity = \"2T\" }")
+            }
+
+            fn visit_str<E: Error>(self, path: &str) -> Result<DataDir, E> {
+                Ok(DataDir::new(path))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<DataDir, A::Error> {
+                DataDir::deserialize(MapAccessDeserializer::new(map))
+            }
+        }
+        d.deserialize_any(PathOrTable).map(Self)
+    }
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<DataDir>, D::Error> {
+    struct PathOrList;
+    impl<'de> Visitor<'de> for PathOrList {
+        type Value = Vec<DataDir>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a path, a list of paths, or a list of { path = …, capacity = … }")
+        }
+
+        fn visit_str<E: Error>(self, path: &str) -> Result<Self::Value, E> {
+            Ok(vec![DataDir::new(path)])
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Self::Value, A::Error> {
+            let items = Vec::<Item>::deserialize(SeqAccessDeserializer::new(seq))?;
+            Ok(items.into_iter().map(|Item(dir)| dir).collect())
+        }
+    }
+    d.deserialize_any(PathOrList)
+}
+
+pub(super) fn check(dirs: &[DataDir], metadata_dir: &Path, check: &mut Check<'_>) {
+    if dirs.is_empty() {
+        check.fail("data_dir", "give at least one directory".into());
+    } else if dirs.iter().all(|dir| dir.read_only) {
+        check.fail("data_dir", "every directory is read-only: new blocks have no place".into());
+    }
+    // Among directories with a capacity, one without is more likely an oversight than a wish to fill the disk.
+    let has_capacities = dirs.iter().any(|dir| !dir.read_only && dir.capacity.is_some());
+    for (i, dir) in dirs.iter().enumerate() {
+        let path = dir.path.display();
+        if dir.path.as_os_str().is_empty() {
+            check.fail("data_dir", "a directory's path is empty".into());
+        }
+        check.path("data_dir", &dir.path);
+        if dirs[..i].iter().any(|other| other.path == dir.path) {
+            check.fail("data_dir", format!("{path} is given twice"));
+        }
+        if dir.path == metadata_dir {
+            check.fail("data_dir", format!("{path} is also `metadata_dir`: give each its own directory"));
+        }
+        if dir.read_only && dir.capacity.is_some() {
+            check.fail("data_dir", format!("{path} is read-only: leave its capacity out"));
+        }
+        if dir.capacity == Some(0) {
+            check.fail("data_dir", format!("{path} has capacity 0: say read_only = true to empty it"));
+        }
+        if has_capacities && !dir.read_only && dir.capacity.is_none() {
+            let text = format!("{path} needs a capacity: give one for every writable directory, or for none");
+            check.fail("data_dir", text);
+        }
+    }
+}

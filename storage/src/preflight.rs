@@ -1,0 +1,176 @@
+//! Checks of a node's configuration that depend on the machine or the cluster, not only on the file: at start, and for `--check`.
+
+use crate::blocks;
+use crate::disk::{Disk as _, RealDisk};
+use hayloft_common::config::StorageConfig;
+use hayloft_common::id::NodeId;
+use hayloft_proto::client::Pool;
+use rustix::fs::{Access, access};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Many routers do not forward connections from inside to their own public address, so no answer is normal.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A mistake in the configuration of a node.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    #[error(
+        "this node would announce {addr}, which its peer {peer} cannot dial: set `rpc_public_addr` to the HOST:PORT at which \
+         other machines reach this one"
+    )]
+    Unreachable { addr: String, peer: String },
+    #[error(
+        "this node announces the wildcard address {addr}, so only nodes and gateways on this machine, or with this node in their \
+         own configuration, can reach it: set `rpc_public_addr` to the HOST:PORT at which other machines reach this one"
+    )]
+    Wildcard { addr: String },
+    #[error(
+        "`rpc_public_addr` is {addr}, but another node ({other}) answers there: each node needs its own address. Was the file \
+         copied from that machine?"
+    )]
+    AddressTaken { addr: String, other: NodeId },
+    #[error(
+        "{first} and {second} in `data_dir` are on one file system, so its free space counts twice: is a disk not mounted?"
+    )]
+    SharedFileSystem { first: PathBuf, second: PathBuf },
+    #[error(
+        "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user may write there"
+    )]
+    Directory { key: &'static str, path: PathBuf, reason: std::io::Error },
+    #[error(transparent)]
+    Disk(#[from] blocks::OpenError),
+}
+
+impl Problem {
+    /// Whether the configuration may be right all the same.
+    pub fn is_warning(&self) -> bool {
+        matches!(self, Self::Wildcard { .. } | Self::SharedFileSystem { .. })
+    }
+}
+
+/// The problems that the daemon looks for before it starts. Opening the disks finds the rest.
+pub fn at_start(config: &StorageConfig) -> Vec<Problem> {
+    announced_address(config).into_iter().chain(shared_file_system(config)).collect()
+}
+
+/// All problems that can be found without writing anything or using the network.
+pub fn all(config: &StorageConfig, identity: &blocks::Identity) -> Vec<Problem> {
+    let mut problems = at_start(config);
+    problems.extend(writable("metadata_dir", &config.metadata_dir));
+    problems.extend(
+        config.metadata_snapshots_dir.as_ref().and_then(|dir| writable("metadata_snapshots_dir", dir)),
+    );
+    for dir in &config.data_dir {
+        let unusable = if dir.read_only { None } else { writable("data_dir", &dir.path) };
+        let refused = || blocks::inspect(&RealDisk::new(&dir.path), identity).err().map(Problem::Disk);
+        problems.extend(unusable.or_else(refused));
+    }
+    problems
+}
+
+/// Dials this node's own public address, and fails if another node of the cluster answers.
+pub async fn probe(pool: &Pool, addr: &str) -> Result<(), Problem> {
+    match tokio::time::timeout(PROBE_TIMEOUT, pool.dial_unknown(addr)).await {
+        Ok(Ok(other)) if other != pool.local_id() => Err(Problem::AddressTaken { addr: addr.into(), other }),
+        _ => Ok(()),
+    }
+}
+
+/// What the host of a `HOST:PORT` stands for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Host {
+    Wildcard,
+    Loopback,
+    /// A name without a domain, as container networks give to services.
+    ShortName,
+    Remote,
+}
+
+impl Host {
+    fn of(addr: &str) -> Self {
+        let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
+        match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+            Ok(ip) if ip.is_unspecified() => Self::Wildcard,
+            Ok(ip) if ip.is_loopback() => Self::Loopback,
+            Err(_) if host.eq_ignore_ascii_case("localhost") => Self::Loopback,
+            Err(_) if !host.contains(['.', ':']) => Self::ShortName,
+            _ => Self::Remote,
+        }
+    }
+}
+
+fn announced_address(config: &StorageConfig) -> Option<Problem> {
+    let addr = config.rpc_public_addr.as_ref().unwrap_or(&config.rpc_bind_addr).clone();
+    let peer =
+        |kinds: &[Host]| config.bootstrap_peers.iter().find(|peer| kinds.contains(&Host::of(&peer.addr)));
+    let cannot_dial = match Host::of(&addr) {
+        // Containers that list each other by service name work without announcing an address.
+        Host::Wildcard => peer(&[Host::Remote]),
+        Host::Loopback => Some(peer(&[Host::Remote, Host::ShortName])?),
+        Host::ShortName | Host::Remote => return None,
+    };
+    Some(match cannot_dial {
+        Some(peer) => Problem::Unreachable { addr, peer: peer.addr.clone() },
+        None => Problem::Wildcard { addr },
+    })
+}
+
+/// Directories with capacities may share a file system on purpose.
+fn shared_file_system(config: &StorageConfig) -> Option<Problem> {
+    let mut seen: Vec<(u64, &PathBuf)> = Vec::new();
+    for dir in config.data_dir.iter().filter(|dir| !dir.read_only && dir.capacity.is_none()) {
+        let Ok(Some(id)) = RealDisk::new(&dir.path).file_system() else { continue };
+        if let Some((_, first)) = seen.iter().find(|(other, _)| *other == id) {
+            return Some(Problem::SharedFileSystem { first: (*first).clone(), second: dir.path.clone() });
+        }
+        seen.push((id, &dir.path));
+    }
+    None
+}
+
+/// A directory that does not exist yet is created in its nearest existing ancestor.
+fn writable(key: &'static str, dir: &Path) -> Option<Problem> {
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let reason = if existing.is_dir() {
+        access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?.into()
+    } else {
+        std::io::ErrorKind::NotADirectory.into()
+    };
+    Some(Problem::Directory { key, path: dir.to_owned(), reason })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::config::RpcSecret;
+
+    #[test]
+    fn an_address_is_refused_only_if_a_peer_cannot_dial_it() {
+        let (fine, warning, refused) = (None, Some(true), Some(false));
+        for (bind, public, peer, expected) in [
+            ("[::]:3901", None, Some("lyon.example.org:3901"), refused),
+            ("0.0.0.0:3901", None, Some("192.0.2.1:3901"), refused),
+            ("[::]:3901", Some("0.0.0.0:3901"), Some("[2001:db8::1]:3901"), refused),
+            ("[::]:3901", Some("127.0.0.1:3901"), Some("lyon.example.org:3901"), refused),
+            ("[::]:3901", Some("localhost:3901"), Some("lyon:3901"), refused),
+            ("[::1]:3901", None, Some("192.0.2.1:3901"), refused),
+            ("[::]:3901", None, None, warning),
+            ("[::]:3901", None, Some("127.0.0.1:3911"), warning),
+            ("[::]:3901", None, Some("storage2:3901"), warning),
+            ("[::]:3901", Some("127.0.0.1:3901"), None, fine),
+            ("127.0.0.1:3901", None, Some("localhost:3911"), fine),
+            ("192.0.2.2:3901", None, Some("192.0.2.1:3901"), fine),
+            ("127.0.0.1:3901", Some("paris.example.org:3901"), Some("lyon.example.org:3901"), fine),
+            ("[::]:3901", Some("storage1:3901"), Some("storage2:3901"), fine),
+        ] {
+            let mut config = StorageConfig::new(Path::new("/m"), Path::new("/d"), RpcSecret::new([1; 32]));
+            config.rpc_bind_addr = bind.into();
+            config.rpc_public_addr = public.map(Into::into);
+            config.bootstrap_peers.extend(peer.map(|peer| peer.parse().unwrap()));
+            let found = announced_address(&config).map(|problem| problem.is_warning());
+            assert_eq!(found, expected, "{bind} {public:?} {peer:?}");
+        }
+    }
+}
