@@ -9,11 +9,17 @@ storage:
   metadata: 10Gi
   # Of the volumes; empty: the cluster's default.
   storageClass: ""
+  # More keys of the configuration, as variables: HAYLOFT_DATA_PREALLOCATE: always
+  environment: {}
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
 
 gateway:
   replicas: 2
   # More keys of the configuration, as variables: HAYLOFT_S3_API_ROOT_DOMAIN: .s3.example.org
   environment: {}
+  resources:
+    requests: { cpu: 100m, memory: 256Mi }
 
 # A secret with the keys rpc_secret and admin_token (64 hexadecimal digits each). Empty: one is made at the first
 # installation and kept.

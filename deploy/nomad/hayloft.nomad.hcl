@@ -1,6 +1,7 @@
 # A storage node on each of three machines, which have a host volume `hayloft`, and a gateway beside each. The variable
 # `nomad/jobs/hayloft` holds rpc_secret and admin_token (64 hexadecimal digits each). Then, once:
 #   hayloft layout first --nodes 3 --capacity 100G
+# The image runs as user 10001, so the volume's directory must belong to it on each machine: chown 10001:10001 DIRECTORY
 variable "image" {
   type    = string
   default = "hayloft:0.3.0"
@@ -43,6 +44,12 @@ job "hayloft" {
         network_mode = "host"
         command      = "hayloft"
         args         = ["storage"]
+      }
+
+      # Nomad kills a task that exceeds its memory, 300 MB by default. Raise this together with meta_cache_size.
+      resources {
+        cpu    = 500
+        memory = 512
       }
 
       volume_mount {
@@ -90,6 +97,12 @@ job "hayloft" {
         args         = ["gateway"]
       }
 
+      # Covers the default block buffers (128 MiB) and the 10,000 K2V polls that may wait (300 MB).
+      resources {
+        cpu    = 500
+        memory = 1024
+      }
+
       env {
         HAYLOFT_STORAGE_PEERS       = join(",", var.nodes)
         HAYLOFT_ADMIN_API_BIND_ADDR = "[::]:3903"
@@ -111,10 +124,9 @@ job "hayloft" {
         name     = "hayloft"
         port     = "s3"
 
+        # Not /health: it describes the cluster, so one partition without a quorum would fail every gateway.
         check {
-          type     = "http"
-          port     = "gateway_admin"
-          path     = "/health"
+          type     = "tcp"
           interval = "30s"
           timeout  = "5s"
         }

@@ -1,37 +1,87 @@
 """Checks the Helm chart and the Nomad job without a cluster: `deploy/scripts/test.sh charts`.
 
-Helm lints and fills in the chart, the result is held against Kubernetes' own schemas. If Helm is not installed,
-Go builds it, which takes minutes the first time. Nomad validates the job, but for what it says to Docker.
-conda-forge has both programs.
+Helm lints and renders the chart, and the result is validated against Kubernetes' own schemas. Helm must be on PATH;
+`test.sh` installs it from conda-forge if it is missing.
+Nomad, if installed, validates the job except for its Docker settings.
 """
 
 import pathlib
 import shutil
 import subprocess
+import sys
 import tempfile
+from typing import Any
 
 import hcl2
 import kubernetes_validate
 import yaml
 
+Object = dict[str, Any]
+
 DEPLOY = pathlib.Path(__file__).resolve().parents[1]
-HELM = ["helm"] if shutil.which("helm") else ["go", "run", "helm.sh/helm/v4/cmd/helm@v4.3.2"]
+CHART = str(DEPLOY / "helm")
 KUBERNETES = "1.34"
 SETTINGS: list[list[str]] = [
     [],
     ["--set", "existingSecret=mine,storage.nodes=5,storage.storageClass=fast"],
     ["--set-string", "gateway.environment.HAYLOFT_S3_API_ROOT_DOMAIN=.s3.example.org"],
+    ["--set-string", "storage.environment.HAYLOFT_DATA_PREALLOCATE=always"],
 ]
+# Nomad's default is 300 MB, which a gateway's waiting K2V polls alone can fill.
+MIN_NOMAD_MEMORY = {"storage": 512, "gateway": 1024}
 
 
 def helm(*arguments: str) -> str:
-    return subprocess.run([*HELM, *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(["helm", *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def render(*settings: str, release: str = "hay") -> list[Object]:
+    return [o for o in yaml.safe_load_all(helm("template", release, CHART, *settings)) if o]
+
+
+def only(objects: list[Object], kind: str) -> Object:
+    (found,) = (o for o in objects if o["kind"] == kind)
+    return found
+
+
+def check_objects(objects: list[Object]) -> None:
+    for o in objects:
+        kubernetes_validate.validate(o, KUBERNETES, strict=True)
+        assert "helm.sh/hook" not in o["metadata"].get("annotations", {}), "a hook would deadlock `helm install --wait`"
+    storage, gateway = (only(objects, kind)["spec"]["template"] for kind in ("StatefulSet", "Deployment"))
+    # `/health` describes the cluster, so one partition without a quorum would take all gateways out of the Service.
+    (container,) = gateway["spec"]["containers"]
+    assert container["readinessProbe"].get("tcpSocket") == {"port": "s3"}, container["readinessProbe"]
+    assert storage["spec"]["securityContext"].get("fsGroupChangePolicy") == "OnRootMismatch"
+    budgets = [o["spec"] for o in objects if o["kind"] == "PodDisruptionBudget"]
+    for pod in (storage, gateway):
+        assert {"maxUnavailable": 1, "selector": {"matchLabels": pod["metadata"]["labels"]}} in budgets, budgets
+        assert pod["spec"]["containers"][0]["resources"]["requests"]["memory"]
+
+
+def check_upgrades() -> None:
+    """Kubernetes refuses to change a Job's pod template, so the name must change exactly when the template does."""
+    installed = only(render(), "Job")
+    for setting in ("image=hayloft:next", "storage.nodes=4", "existingSecret=mine", "gateway.replicas=3"):
+        job = only(render("--is-upgrade", "--set", setting), "Job")
+        assert (job["metadata"]["name"] == installed["metadata"]["name"]) == (job["spec"] == installed["spec"]), setting
+    assert len(only(render(release="h" * 53), "Job")["metadata"]["name"]) <= 63
+
+
+def blocks(parent: Object, kind: str) -> dict[str, Object]:
+    """The HCL blocks of one kind, by label."""
+    return {label.strip('"'): body for block in parent[kind] for label, body in block.items()}
 
 
 def check_job(job: pathlib.Path) -> None:
+    tasks = blocks(blocks(blocks(hcl2.loads(job.read_text()), "job")["hayloft"], "group")["site"], "task")
+    for name, task in tasks.items():
+        (resources,) = task["resources"]
+        assert resources["memory"] >= MIN_NOMAD_MEMORY[name] and resources["cpu"] > 100, (name, resources)
+    checks = [check for service in tasks["gateway"]["service"] for check in service["check"]]
+    assert [check["type"].strip('"') for check in checks] == ["tcp"], checks
     if not shutil.which("nomad"):
-        assert "job" in hcl2.loads(job.read_text())
-        print("nomad is not installed: of its job, only the language was checked")
+        print("nomad is not installed: the job's syntax, resources and checks are right, but Nomad has not validated it")
         return
     nodes = 'nodes=["a.example.org:3901", "b.example.org:3901", "c.example.org:3901"]'
     # Where it finds no agent, it validates by itself.
@@ -40,15 +90,14 @@ def check_job(job: pathlib.Path) -> None:
 
 
 def main() -> None:
-    chart = str(DEPLOY / "helm")
-    print(helm("lint", "--strict", chart))
+    if not shutil.which("helm"):
+        sys.exit("helm is not on PATH: install it, or run `deploy/scripts/test.sh charts`, which gets it from conda-forge")
+    print(helm("lint", "--strict", CHART))
     for settings in SETTINGS:
-        objects = [o for o in yaml.safe_load_all(helm("template", "hay", chart, *settings)) if o]
-        kinds = {o["kind"] for o in objects}
-        assert {"StatefulSet", "Deployment", "Service", "Job"} <= kinds, kinds
-        for o in objects:
-            kubernetes_validate.validate(o, KUBERNETES, strict=True)
+        objects = render(*settings)
+        check_objects(objects)
         print(f"{len(objects)} objects are right with {settings}")
+    check_upgrades()
     check_job(DEPLOY / "nomad/hayloft.nomad.hcl")
 
 

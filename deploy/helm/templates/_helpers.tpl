@@ -15,6 +15,8 @@ securityContext:
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001
+  # The default walks every file at each start, and makes the node's key group-readable, which the node refuses.
+  fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
 volumes:

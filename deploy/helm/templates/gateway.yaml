@@ -13,7 +13,7 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}-admin
 spec:
-  # A gateway is ready once there is a layout, and that is made through this port.
+  # The admin port opens before the S3 port, and is needed most when gateways are not ready.
   publishNotReadyAddresses: true
   selector: { app: {{ .Release.Name }}-gateway }
   ports:
@@ -52,6 +52,8 @@ spec:
             - { name: k2v, containerPort: 3904 }
             - { name: admin, containerPort: 3903 }
           livenessProbe: { tcpSocket: { port: admin }, periodSeconds: 30 }
-          readinessProbe: { httpGet: { path: /health, port: admin } }
+          # Not /health: it describes the cluster, so one partition without a quorum would take every gateway out of the Service.
+          readinessProbe: { tcpSocket: { port: s3 } }
+          resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
             - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }

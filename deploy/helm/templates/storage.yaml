@@ -47,6 +47,9 @@ spec:
             - { name: HAYLOFT_DATA_DIR, value: /var/lib/hayloft/data/blocks }
             - { name: HAYLOFT_RPC_SECRET_FILE, value: /run/secrets/hayloft/rpc_secret }
             - { name: HAYLOFT_ADMIN_API_BIND_ADDR, value: "[::]:3905" }
+            {{- range $name, $value := .Values.storage.environment }}
+            - { name: {{ $name }}, value: {{ $value | quote }} }
+            {{- end }}
           ports:
             - { name: rpc, containerPort: 3901 }
             - { name: admin, containerPort: 3905 }
@@ -54,6 +57,7 @@ spec:
           startupProbe: { tcpSocket: { port: admin }, periodSeconds: 5, failureThreshold: 360 }
           livenessProbe: { tcpSocket: { port: admin }, periodSeconds: 30 }
           readinessProbe: { httpGet: { path: /health, port: admin } }
+          resources: {{ toJson .Values.storage.resources }}
           volumeMounts:
             - { name: meta, mountPath: /var/lib/hayloft/meta }
             - { name: data, mountPath: /var/lib/hayloft/data }
