@@ -9,6 +9,7 @@ mod cases;
 mod k2v;
 mod measure;
 mod scope;
+pub mod writes;
 
 pub use args::BenchArgs;
 pub(crate) use cases::Group;
