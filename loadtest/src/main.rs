@@ -19,6 +19,8 @@ struct Cli {
 enum Command {
     /// Measure an S3 endpoint: small objects, throughput, listing.
     Bench(Box<bench::BenchArgs>),
+    /// Measure write amplification: bytes written to disk per byte stored, for small and large objects.
+    Writes(bench::writes::WritesArgs),
     /// Compare two results of `bench --json`, or two endpoints in one run.
     Compare(Box<bench::CompareArgs>),
     /// Start Hayloft and other stores on this machine, and measure them in turns.
@@ -63,6 +65,7 @@ fn run(command: Command) -> Result<()> {
     let real = tokio::runtime::Runtime::new;
     match command {
         Command::Bench(args) => real()?.block_on(bench::run(&env, &args)),
+        Command::Writes(args) => real()?.block_on(bench::writes::run(&env, &args)),
         Command::Compare(args) => real()?.block_on(bench::run_compare(&env, &args)),
         Command::Beside(args) => real()?.block_on(breakable(beside::run(&env, &args))),
         Command::Crash(args) => real()?.block_on(breakable(crash::run(&env, &args))),
