@@ -5,6 +5,7 @@
 //! directions, so that old and new programs understand each other. Dates are RFC 3339 texts, sizes bytes.
 
 mod event;
+mod health;
 mod layout;
 mod object;
 mod operate;
@@ -13,6 +14,7 @@ mod token;
 
 pub use event::*;
 use hayloft_common::id::{BucketId, NodeId};
+pub use health::*;
 pub use layout::*;
 pub use object::*;
 pub use operate::*;
@@ -51,6 +53,7 @@ endpoints! {
     GetClusterHealth GET,
     GetClusterStatistics GET,
     ConnectClusterNodes POST,
+    ForgetClusterNode POST,
     GetClusterLayout GET,
     GetClusterLayoutHistory GET,
     UpdateClusterLayout POST,
@@ -207,41 +210,6 @@ pub struct NodeRole {
 pub struct DiskSpace {
     pub available: u64,
     pub total: u64,
-}
-
-/// The whole in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum HealthStatus {
-    /// Every storage node is up.
-    Healthy,
-    /// Every partition has a quorum.
-    Degraded,
-    /// Some partition has none.
-    Unavailable,
-}
-
-/// Answer of GetClusterHealth.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ClusterHealth {
-    pub status: HealthStatus,
-    pub known_nodes: usize,
-    pub connected_nodes: usize,
-    /// With a role in the layout.
-    pub storage_nodes: usize,
-    pub storage_nodes_up: usize,
-    /// The same as `storage_nodes_up`, for clients of 2.0.
-    pub storage_nodes_ok: usize,
-    pub partitions: usize,
-    pub partitions_quorum: usize,
-    pub partitions_all_ok: usize,
-    /// *Ours*: what is wrong, each in a sentence, the worst first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<String>,
-    /// *Ours*: what to do about each of them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub advice: Vec<String>,
 }
 
 // ---- Keys ----

@@ -198,6 +198,15 @@ impl Pool {
         self.inner.peers.read().get(&id).map(|peer| peer.meter.stats()).unwrap_or_default()
     }
 
+    /// Why the last attempt to connect to a peer failed, while it is down.
+    pub fn dial_error(&self, id: NodeId) -> Option<String> {
+        match self.peer(id)?.slot(Kind::Small).state.get() {
+            State::Down(RpcError::Unreachable { reason, .. }) => Some(reason),
+            State::Down(error) => Some(error.to_string()),
+            _ => None,
+        }
+    }
+
     /// Tries to reconnect to a peer that is down now, not after its back-off.
     pub fn probe(&self, id: NodeId) {
         if let Some(peer) = self.peer(id) {

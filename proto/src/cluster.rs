@@ -166,6 +166,10 @@ impl Cluster {
         })
     }
 
+    pub fn consistency_mode(&self) -> ConsistencyMode {
+        self.mode
+    }
+
     /// Answers that make a write to a set of that many nodes. The sets of two layouts may differ in size.
     pub fn write_quorum(&self, set: usize) -> usize {
         write_quorum(self.mode, set)

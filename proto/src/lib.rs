@@ -39,6 +39,7 @@ pub mod limits;
 mod link;
 pub mod membership;
 pub mod message;
+pub mod one_way;
 pub mod relay;
 pub mod secure;
 pub mod server;

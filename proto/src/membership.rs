@@ -4,15 +4,16 @@
 //! Every node, storage or gateway, exchanges what it knows with the storage nodes it knows of, every few
 //! seconds; so one reachable peer is enough to learn the rest, a change of address spreads by itself, and a node
 //! that missed a layout gets it. How far the storage nodes are with a change of layout spreads in the same way, at
-//! once when it matters. Nothing is ever given up: an address that fails is tried again for ever, and a silent
+//! once when it matters. An address that fails is tried again until an operator forgets its node, and a silent
 //! peer delays no other.
 
 use crate::body::Body;
 use crate::cluster::Cluster;
 use crate::message::{
     self,
-    membership::{Exchange, ExchangeReply, PeerInfo},
+    membership::{Exchange, ExchangeReply, Forgotten, PeerInfo},
 };
+use crate::one_way::{Direction, OneWay};
 use hayloft_common::codec;
 use hayloft_common::config::Peer;
 use hayloft_common::crdt::Crdt as _;
@@ -47,6 +48,9 @@ pub struct Membership {
     /// Configured addresses, by who answers there: tried besides those that the node tells of itself.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
+    /// A forgotten node stays in `peers` and `acks`: if it returns with older metadata, it must still learn that.
+    forgotten: Mutex<Forgotten>,
+    one_way: Mutex<OneWay>,
     /// Of the other storage nodes.
     acks: Mutex<Acks>,
     /// Counts what was learnt of the progress of any node.
@@ -92,6 +96,8 @@ impl Membership {
             bootstrap,
             configured: Mutex::new(configured),
             peers: Mutex::default(),
+            forgotten: Mutex::default(),
+            one_way: Mutex::default(),
             acks: Mutex::default(),
             news: watch::Sender::default(),
             newer_incarnation: watch::Sender::default(),
@@ -108,12 +114,81 @@ impl Membership {
         &self.cluster
     }
 
-    /// Every storage node heard of, in order of id.
+    /// Every storage node heard of and not forgotten, in order of id.
     pub fn peers(&self) -> Vec<PeerInfo> {
-        let own = self.me.as_ref().map(|me| me.lock().info.clone());
-        let mut all: Vec<PeerInfo> = self.others().into_iter().chain(own).collect();
-        all.sort_by_key(|info| info.id);
-        all
+        self.with_own(self.others())
+    }
+
+    fn with_own(&self, mut peers: Vec<PeerInfo>) -> Vec<PeerInfo> {
+        peers.extend(self.me.as_ref().map(|me| me.lock().info.clone()));
+        peers.sort_by_key(|info| info.id);
+        peers
+    }
+
+    /// Stops listing and dialling a node without a role, on every member, until that node calls again.
+    pub fn forget(&self, node: NodeId) {
+        let counter = self.forgotten.lock().get(&node).copied().unwrap_or(0);
+        self.merge_forgotten(&Forgotten::from([(node, counter | 1)]));
+        self.gossip_now();
+    }
+
+    /// A role overrides the mark: the node may have got one through another gateway at the same time.
+    fn is_forgotten(&self, node: NodeId) -> bool {
+        let marked = self.forgotten.lock().get(&node).is_some_and(|counter| counter % 2 == 1);
+        marked && !self.cluster.layout().has_role(node)
+    }
+
+    fn merge_forgotten(&self, told: &Forgotten) {
+        let mut forgotten = self.forgotten.lock();
+        for (node, counter) in told {
+            let known = forgotten.entry(*node).or_default();
+            *known = (*known).max(*counter);
+        }
+        let nodes: Vec<NodeId> = forgotten.keys().copied().collect();
+        drop(forgotten);
+        for node in nodes {
+            let told = self.peers.lock().get(&node).map(|info| info.addresses.clone());
+            if self.is_forgotten(node) {
+                self.cluster.pool().remove(node);
+                self.clocks.lock().remove(&node);
+            } else if let Some(told) = told {
+                self.cluster.pool().set_addresses(node, self.addresses(node, &told));
+            }
+        }
+    }
+
+    /// Records that `peer` started an exchange with this node. Gateways are ignored.
+    pub fn called_by(&self, peer: NodeId) {
+        if !self.peers.lock().contains_key(&peer) {
+            return;
+        }
+        let counter = self.forgotten.lock().get(&peer).copied();
+        if let Some(counter) = counter.filter(|counter| counter % 2 == 1) {
+            self.merge_forgotten(&Forgotten::from([(peer, counter.saturating_add(1))]));
+        }
+        self.record_exchange(peer, Direction::Inbound);
+    }
+
+    /// The only direction in which connections with `peer` can be opened, if the other one fails.
+    pub fn one_way(&self, peer: NodeId) -> Option<Direction> {
+        self.one_way.lock().direction(peer, self.cluster.env().now())
+    }
+
+    fn record_exchange(&self, peer: NodeId, direction: Direction) {
+        let Some(me) = &self.me else { return };
+        if !self.one_way.lock().record(peer, direction, self.cluster.env().now()) {
+            return;
+        }
+        match direction {
+            Direction::Inbound => tracing::warn!(
+                peer = %peer.short(), address = self.cluster.pool().addresses(peer).join(", "),
+                "a peer reaches this node, but this node cannot reach it: forward its RPC port, or correct its rpc_public_addr"
+            ),
+            Direction::Outbound => tracing::warn!(
+                peer = %peer.short(), address = me.lock().info.addresses.join(", "),
+                "this node reaches a peer, but the peer cannot reach this node: forward the RPC port, or correct rpc_public_addr"
+            ),
+        }
     }
 
     /// How far each storage node is with the layout, by what it said last; this one among them, if it is one.
@@ -244,6 +319,7 @@ impl Membership {
     pub fn answer(&self, request: &Exchange) -> ExchangeReply {
         self.take_in(&request.peers);
         self.take_progress(&request.progress);
+        self.merge_forgotten(&request.forgotten);
         let layout = self.cluster.layout();
         if request.epoch > layout.epoch {
             self.gossip_now();
@@ -258,11 +334,13 @@ impl Membership {
             wall_ms: self.cluster.env().wall_millis(),
             progress,
             known,
+            forgotten: self.forgotten.lock().clone(),
         }
     }
 
     fn known(&self) -> Known {
-        let (peers, progress) = (self.peers(), self.progress());
+        let others = self.peers.lock().values().cloned().collect();
+        let (peers, progress) = (self.with_own(others), self.progress());
         let digest = digest(&message::encode(&(&peers, &progress)));
         Known { peers, progress, digest }
     }
@@ -430,6 +508,7 @@ impl Membership {
             staged_digest: digest(&codec::encode(&self.staged())),
             progress,
             known,
+            forgotten: self.forgotten.lock().clone(),
         };
         match self.cluster.call(id, &request, Body::empty(), DEADLINE).await {
             Ok((reply, _)) => {
@@ -437,6 +516,8 @@ impl Membership {
                 // First of all: it may tell that this node must not serve.
                 self.take_in(&reply.peers);
                 self.take_progress(&reply.progress);
+                self.merge_forgotten(&reply.forgotten);
+                self.record_exchange(id, Direction::Outbound);
                 self.known_by.lock().insert(id, reply.known);
                 if reply.wall_ms > 0 {
                     let ahead = reply.wall_ms.cast_signed() - self.cluster.env().wall_millis().cast_signed();
@@ -460,7 +541,9 @@ impl Membership {
     }
 
     fn others(&self) -> Vec<PeerInfo> {
-        self.peers.lock().values().cloned().collect()
+        let mut others: Vec<PeerInfo> = self.peers.lock().values().cloned().collect();
+        others.retain(|info| !self.is_forgotten(info.id));
+        others
     }
 
     fn jittered(&self, base: Duration) -> Duration {

@@ -17,7 +17,9 @@ use hayloft_proto::cluster::{Cluster, LayoutStore};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::membership::Membership;
-use hayloft_proto::message::membership::{AcceptLayout, Exchange, LearnLayout, PeerInfo, PrepareLayout};
+use hayloft_proto::message::membership::{
+    AcceptLayout, Exchange, Forgotten, LearnLayout, PeerInfo, PrepareLayout,
+};
 use hayloft_proto::message::{Message as _, decode_request, encode};
 use hayloft_proto::server::{Handler, Incoming, serve};
 use std::collections::BTreeMap;
@@ -201,6 +203,15 @@ async fn progress_reaches_all_and_epochs_are_told_by_themselves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_with_a_role_stays_known_though_it_was_forgotten() {
+    let (_env, nodes, _) = with_first_layout().await;
+    nodes[0].membership.forget(nodes[1].id);
+    nodes[0].membership.round().await;
+    assert!(nodes.iter().all(|node| node.membership.peers().len() == 3));
+    assert!(nodes[0].membership.cluster().pool().peer_stats(nodes[1].id).connected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn what_both_know_does_not_travel() {
     let (_env, nodes, first) = with_first_layout().await;
     let ask = |known| Exchange {
@@ -209,6 +220,7 @@ async fn what_both_know_does_not_travel() {
         staged_digest: Vec::new(),
         progress: Acks::new(),
         known,
+        forgotten: Forgotten::new(),
     };
     let told = nodes[0].membership.answer(&ask(Vec::new()));
     assert_eq!((told.peers.len(), told.progress.len()), (3, 3));
@@ -233,6 +245,7 @@ async fn a_node_that_went_back_in_time_hears_of_it_and_is_heard_again_above() {
         staged_digest: Vec::new(),
         progress: nodes[1].membership.progress(),
         known: Vec::new(),
+        forgotten: Forgotten::new(),
     };
     again.membership.answer(&exchange);
     assert_eq!(again.membership.newer_incarnation(), Some(1));

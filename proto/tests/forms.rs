@@ -47,6 +47,7 @@ fn messages_and_replies_keep_their_form() {
         membership::LearnLayout,
         membership::ReadInventory,
         membership::ReadStatus,
+        membership::ReadReport,
         operate::ListWorkers,
         operate::ReadVariables,
         operate::SetVariable,

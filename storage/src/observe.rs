@@ -1,11 +1,14 @@
 //! The node's own small HTTP port: `/health` for supervisors and load balancers, `/metrics` for Prometheus.
 
+use crate::node::Control;
+use crate::space::{disk_free, disk_size};
 use crate::workers::{Background, resync, tombstones};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
     WorkerMetrics,
 };
+use hayloft_proto::one_way::Direction;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -96,7 +99,8 @@ impl Observer {
         }
     }
 
-    /// Healthy: the metadata takes writes, and some disk takes blocks.
+    /// 200 while the metadata takes writes and some disk takes blocks. The node's place in the cluster only changes the text:
+    /// orchestrators route peers to ready nodes, and a node needs its peers to get a layout or to be refilled.
     async fn health(&self) -> Response<Full<Bytes>> {
         if self.background.node.rows.engine.is_poisoned() {
             let reason = "the metadata engine failed and takes no writes: restart the node\n";
@@ -104,7 +108,7 @@ impl Observer {
         }
         match self.background.node.blocks.store.stats().await {
             Ok(disks) if disks.iter().any(|disk| disk.health.takes_writes()) => {
-                text(StatusCode::OK, "healthy\n".into())
+                text(StatusCode::OK, format!("{}\n", cluster_state(&self.background.node.control)))
             }
             Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no disk takes new blocks\n".into()),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
@@ -115,10 +119,10 @@ impl Observer {
     async fn scrape(&self) -> Response<Full<Bytes>> {
         if let Ok(disks) = self.background.node.blocks.store.stats().await {
             let sum = |part: fn(&crate::blocks::DiskStats) -> u64| disks.iter().map(part).sum();
-            self.disks.set("data", sum(|d| d.available), sum(|d| d.total));
+            self.disks.set("data", sum(disk_free), sum(disk_size));
             for disk in &disks {
                 let healthy = disk.health.takes_reads() && disk.health.takes_writes();
-                self.disks.set_disk(&disk.path, healthy, disk.available, disk.total);
+                self.disks.set_disk(&disk.path, healthy, disk_free(disk), disk_size(disk));
             }
             self.blocks.rc_size.set(i64::try_from(sum(|d| d.blocks)).unwrap_or(i64::MAX));
             self.blocks.corruption_counter.set(sum(|d| d.corrupt));
@@ -177,6 +181,29 @@ impl Observer {
         let given = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let given = given.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
         token.matches(given)
+    }
+}
+
+/// One line that starts with `healthy` only if the node is a working member of a cluster. It names nothing: `/health` needs no token.
+fn cluster_state(control: &Control) -> &'static str {
+    let (layout, membership) = (control.cluster.layout(), &control.membership);
+    let peers = membership.peers().into_iter().map(|info| info.id).filter(|id| *id != control.id);
+    let connected: Vec<_> = peers.filter(|id| control.cluster.pool().peer_stats(*id).connected).collect();
+    let expects_peers = layout.storage_nodes().iter().any(|id| *id != control.id);
+    let read_layout = layout.read_layout();
+    let is_behind = read_layout.roles.contains_key(&control.id) && control.synced() < read_layout.version;
+    if connected.is_empty() && layout.is_empty() {
+        "alone: this node has no layout and no peers. Unless it is the first node, check bootstrap_peers and rpc_secret."
+    } else if connected.is_empty() && expects_peers {
+        "alone: this node cannot reach any other storage node. Its log says why."
+    } else if !layout.has_role(control.id) {
+        "unassigned: this node is connected, but has no role in a layout. See `hayloft layout assign`."
+    } else if is_behind || !control.not_serving().is_empty() {
+        "refilling: this node is fetching its data from other nodes and does not count as a copy yet."
+    } else if connected.iter().any(|id| membership.one_way(*id) == Some(Direction::Outbound)) {
+        "unreachable: this node reaches a peer that cannot reach it. Forward the RPC port, or correct rpc_public_addr."
+    } else {
+        "healthy"
     }
 }
 

@@ -1,9 +1,10 @@
-//! Room for metadata: writes are refused in good time before the file system is full.
+//! Free space: what a data disk reports, and the reserve that keeps the metadata file system from filling up.
 //!
 //! The engine stops for good when a write of its journal fails (it can't know what the disk kept), and it needs
 //! room to tidy up. So the free space is watched, and below a reserve writes get `NoSpace`, a state that ends by
 //! itself when space is freed. Reads go on.
 
+use crate::blocks::DiskStats;
 use crate::disk::Disk;
 use hayloft_common::env::Env;
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -61,6 +62,17 @@ impl MetadataSpace {
 /// What must stay free of a file system with `total` bytes that holds metadata.
 pub fn reserve(total: u64) -> u64 {
     (total / 100).clamp(RESERVE.0, RESERVE.1)
+}
+
+/// Bytes that can still be written to a data disk: none if it takes no writes.
+pub fn disk_free(disk: &DiskStats) -> u64 {
+    if disk.health.takes_writes() { disk.available } else { 0 }
+}
+
+/// What a data disk's free space is measured against: its configured capacity, or else its file system.
+pub fn disk_size(disk: &DiskStats) -> u64 {
+    // The weight is fixed at start, and the file system may have grown since.
+    disk.weight.max(disk.available).min(disk.total)
 }
 
 #[cfg(test)]

@@ -121,9 +121,14 @@ impl ActiveLayout {
 
     /// The set of nodes that must give a read quorum.
     pub fn read_set(&self, partition: Partition) -> Result<Vec<NodeId>, LookupError> {
+        self.read_layout().nodes_of(partition)
+    }
+
+    /// The layout that reads go to: the old one until every new copy is complete.
+    pub fn read_layout(&self) -> &Layout {
         match (self.phase, &self.old) {
-            (Phase::Introduced, Some(old)) => old.nodes_of(partition),
-            _ => self.current.nodes_of(partition),
+            (Phase::Introduced, Some(old)) => old,
+            _ => &self.current,
         }
     }
 
@@ -141,6 +146,15 @@ impl ActiveLayout {
     pub fn storage_nodes(&self) -> Vec<NodeId> {
         let old = self.old.iter().flat_map(|old| &old.nodes);
         self.current.nodes.iter().chain(old).copied().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Whether a node has a role in a live or queued layout.
+    pub fn has_role(&self, node: NodeId) -> bool {
+        self.old
+            .iter()
+            .chain([&self.current])
+            .chain(&self.queued)
+            .any(|layout| layout.roles.contains_key(&node))
     }
 
     /// Whether a node holds `partition` in any live layout: it accepts writes for it.

@@ -374,7 +374,7 @@ impl DiskMetrics {
 /// The cluster as this node sees it: `cluster_…`, `hayloft_replication_factor` (and under the old prefix).
 #[derive(Clone)]
 pub struct ClusterMetrics {
-    /// 1 if every storage node is up.
+    /// 1 if every copy is serving and there is no problem.
     pub healthy: IntGauge,
     /// 1 if every partition has a quorum.
     pub available: IntGauge,
@@ -389,6 +389,15 @@ pub struct ClusterMetrics {
     pub layout_node_connected: IntGaugeVec,
     /// Seconds since it was last seen; the same labels.
     pub layout_node_disconnected_time: GaugeVec,
+    /// Complete, serving copies of the partition that has the fewest.
+    pub copies: IntGauge,
+    pub zone_failures_tolerated: IntGauge,
+    pub free_bytes: IntGauge,
+    pub capacity_bytes: IntGauge,
+    /// Without labels: the series is absent until the buckets have been counted.
+    pub stored_bytes: IntGaugeVec,
+    pub refilling_nodes: IntGauge,
+    pub failed_links: IntGauge,
     replication_factor: [IntGauge; 2],
 }
 
@@ -399,7 +408,7 @@ impl ClusterMetrics {
         let factor = |name: &str| m.int_gauge(name, "Copies of everything");
         let disconnected = Opts::new("cluster_layout_node_disconnected_time", "Seconds since last seen");
         Ok(Self {
-            healthy: m.int_gauge("cluster_healthy", "Every storage node is up")?,
+            healthy: m.int_gauge("cluster_healthy", "Every copy is serving and there is no problem")?,
             available: m.int_gauge("cluster_available", "Every partition has a quorum")?,
             connected_nodes: m.int_gauge("cluster_connected_nodes", "Nodes connected to this one")?,
             known_nodes: m.int_gauge("cluster_known_nodes", "Nodes ever heard of")?,
@@ -407,13 +416,26 @@ impl ClusterMetrics {
             storage_nodes_ok: m.int_gauge("cluster_storage_nodes_ok", "Storage nodes that are up")?,
             partitions: m.int_gauge("cluster_partitions", "Partitions")?,
             partitions_quorum: m.int_gauge("cluster_partitions_quorum", "Partitions with a quorum")?,
-            partitions_all_ok: m.int_gauge("cluster_partitions_all_ok", "Partitions with every copy up")?,
+            partitions_all_ok: m
+                .int_gauge("cluster_partitions_all_ok", "Partitions with every copy serving")?,
             layout_node_connected: m.int_gauges(
                 "cluster_layout_node_connected",
                 "The node is connected",
                 node,
             )?,
             layout_node_disconnected_time: add(&m.registry, GaugeVec::new(disconnected, node))?,
+            copies: m
+                .int_gauge("hayloft_cluster_copies", "Serving copies of the partition with the fewest")?,
+            zone_failures_tolerated: m.int_gauge(
+                "hayloft_cluster_zone_failures_tolerated",
+                "More zones that can fail without failed requests",
+            )?,
+            free_bytes: m.int_gauge("hayloft_cluster_free_bytes", "Usable free space under the layout")?,
+            capacity_bytes: m.int_gauge("hayloft_cluster_capacity_bytes", "Usable space under the layout")?,
+            stored_bytes: m.int_gauges("hayloft_cluster_stored_bytes", "Size of all objects", &[])?,
+            refilling_nodes: m
+                .int_gauge("hayloft_cluster_refilling_nodes", "Storage nodes being refilled")?,
+            failed_links: m.int_gauge("hayloft_cluster_failed_links", "Connections that cannot be opened")?,
             replication_factor: [factor("hayloft_replication_factor")?, factor("garage_replication_factor")?],
         })
     }

@@ -24,6 +24,12 @@ pub struct ClusterLayout {
     pub staged_role_changes: Vec<RoleChange>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged_parameters: Option<LayoutParameters>,
+    /// *Ours*: host names of the nodes with a role or a staged change.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hostnames: BTreeMap<NodeId, String>,
+    /// *Ours*: what looks like a mistake in this layout with its staged changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A node of a layout.

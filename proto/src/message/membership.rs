@@ -6,6 +6,11 @@ use hayloft_common::layout::{
     AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// For each node that was ever forgotten, a counter that is odd while it is forgotten and even once it has returned.
+/// The higher counter wins.
+pub type Forgotten = BTreeMap<NodeId, u64>;
 
 /// What is known of a storage node, passed on by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +41,8 @@ pub struct Exchange {
     /// Digest of all peers and progress that the sender knows.
     #[serde(default, with = "serde_bytes")]
     pub known: Vec<u8>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub forgotten: Forgotten,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +63,8 @@ pub struct ExchangeReply {
     /// Digest of all that the replier knows. If the asker's is the same, peers and progress are left out.
     #[serde(default, with = "serde_bytes")]
     pub known: Vec<u8>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub forgotten: Forgotten,
 }
 
 /// Merges staged changes into the receiver's, durably, and answers with the merge.
@@ -128,6 +137,35 @@ pub struct DiskStatus {
     pub healthy: bool,
 }
 
+/// Asks for everything that the cluster's health is computed from. Nodes before 0.3 only answer [`ReadStatus`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadReport {}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    pub status: NodeStatus,
+    /// The newest layout version for which the node has all rows and blocks; 0 if none.
+    pub synced: u64,
+    /// Partitions that the node's layout assigns to it, but for which it refuses requests.
+    pub not_serving: Vec<Partition>,
+    /// False if the metadata disk is full or the engine has failed.
+    pub metadata_writable: bool,
+    /// Bytes of blocks on its working disks, if known.
+    pub used_bytes: Option<u64>,
+    pub peers: Vec<PeerLink>,
+}
+
+/// A node's connection to another storage node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerLink {
+    pub id: NodeId,
+    pub connected: bool,
+    /// Why the last attempt to connect failed, while the peer is down.
+    pub dial_error: Option<String>,
+    /// The peer keeps calling this node, which cannot call it back.
+    pub inbound_only: bool,
+}
+
 message!(Exchange => ExchangeReply, 40, Small, epoch: false);
 message!(StageChanges => StagedChanges, 41, Small, epoch: false);
 message!(PrepareLayout => PrepareReply, 42, Small, epoch: false);
@@ -135,3 +173,4 @@ message!(AcceptLayout => AcceptReply, 43, Small, epoch: false);
 message!(LearnLayout => (), 44, Small, epoch: false);
 message!(ReadInventory => Inventory, 45, Small, epoch: false);
 message!(ReadStatus => NodeStatus, 46, Small, epoch: false);
+message!(ReadReport => NodeReport, 47, Small, epoch: false);

@@ -95,6 +95,13 @@ impl Control {
             && self.membership.newer_incarnation().is_none()
     }
 
+    /// The partitions that the layout assigns to this node, but for which it refuses requests.
+    pub fn not_serving(&self) -> Vec<Partition> {
+        let layout = self.cluster.layout();
+        let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
+        all.filter(|p| layout.holds(self.id, *p) && !self.is_member(*p)).collect()
+    }
+
     /// The newest version of the layout of which this node has everything; 0 if of none, or if it can't tell now.
     pub fn synced(&self) -> u64 {
         if self.late_notes.load().is_some() { 0 } else { self.layout_store.synced() }

@@ -60,7 +60,7 @@ impl Service {
 
     /// As [`Service::put_block`]. The others get the block while it is stored here; what becomes of that is not waited for.
     pub(super) async fn pass_block(&self, request: Request<PassBlock>) -> Answer {
-        let Request { epoch, message: PassBlock { put, others }, body, left } = request;
+        let Request { epoch, message: PassBlock { put, others }, body, left, .. } = request;
         let until = self.node.env.now() + left;
         self.check_put(&put)?;
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;

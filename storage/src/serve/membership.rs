@@ -1,20 +1,26 @@
 //! Gossip, layouts and the node's own state.
 
 use super::{Answer, Request, Service, reply};
+use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
+use crate::space::{disk_free, disk_size};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::membership::{
-    AcceptLayout, DiskStatus, Exchange, Inventory, LearnLayout, NodeStatus, PrepareLayout, ReadInventory,
-    ReadStatus, StageChanges,
+    AcceptLayout, DiskStatus, Exchange, Inventory, LearnLayout, NodeReport, NodeStatus, PeerLink,
+    PrepareLayout, ReadInventory, ReadReport, ReadStatus, StageChanges,
 };
+use hayloft_proto::one_way::Direction as LinkDirection;
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn exchange(&self, Request { message: request, .. }: Request<Exchange>) -> Answer {
-        reply(&self.node.control.membership.answer(&request))
+    pub(super) async fn exchange(&self, Request { message: request, peer, .. }: Request<Exchange>) -> Answer {
+        let membership = &self.node.control.membership;
+        let answer = membership.answer(&request);
+        membership.called_by(peer);
+        reply(&answer)
     }
 
     pub(super) async fn stage_changes(
@@ -75,7 +81,38 @@ impl Service {
     }
 
     pub(super) async fn status(&self, _: Request<ReadStatus>) -> Answer {
-        let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;
+        reply(&self.node_status(self.disk_stats().await?).await?)
+    }
+
+    pub(super) async fn report(&self, _: Request<ReadReport>) -> Answer {
+        let disks = self.disk_stats().await?;
+        let working = disks.iter().filter(|disk| disk.health.takes_reads());
+        let used_bytes = Some(working.map(|disk| disk.live_bytes + disk.dead_bytes).sum());
+        let status = self.node_status(disks).await?;
+        let (control, rows) = (&self.node.control, &self.node.rows);
+        let pool = control.cluster.pool();
+        let others = control.membership.peers().into_iter().filter(|info| info.id != self.node.id);
+        let peers = others.map(|info| PeerLink {
+            id: info.id,
+            connected: pool.peer_stats(info.id).connected,
+            dial_error: pool.dial_error(info.id),
+            inbound_only: control.membership.one_way(info.id) == Some(LinkDirection::Inbound),
+        });
+        reply(&NodeReport {
+            status,
+            synced: control.synced(),
+            not_serving: control.not_serving(),
+            metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),
+            used_bytes,
+            peers: peers.collect(),
+        })
+    }
+
+    async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {
+        self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))
+    }
+
+    async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {
         let metadata = self.node.rows.metadata_space.now().unwrap_or_default();
         let own = self.node.control.membership.peers().into_iter().find(|info| info.id == self.node.id);
         let info = own.ok_or_else(|| RpcError::internal("this node does not know itself"))?;
@@ -83,7 +120,7 @@ impl Service {
         let count =
             move |rows: &Rows| Ok(background.block_work.fetched.left(&*rows.engine.snapshot(), now)?);
         let to_fetch = self.node.rows.blocking(count).await?;
-        reply(&NodeStatus {
+        Ok(NodeStatus {
             to_fetch,
             info,
             epoch: self.node.control.cluster.layout().epoch,
@@ -94,9 +131,9 @@ impl Service {
                 .map(|disk| DiskStatus {
                     healthy: disk.health.takes_writes(),
                     health: disk.health.to_string(),
+                    available: disk_free(&disk),
+                    total: disk_size(&disk),
                     path: disk.path,
-                    available: disk.available,
-                    total: disk.total,
                 })
                 .collect(),
         })

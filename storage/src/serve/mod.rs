@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
 use bytes::Bytes;
+use hayloft_common::id::NodeId;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::hello::Role;
@@ -46,6 +47,7 @@ pub struct Service {
 /// A request, and the layout epoch at which it was admitted: what it writes must be written at that epoch.
 struct Request<M> {
     epoch: u64,
+    peer: NodeId,
     message: M,
     body: Body,
     /// Time left for the answer.
@@ -146,6 +148,7 @@ answers! {
         LearnLayout => learn_layout,
         ReadInventory => inventory,
         ReadStatus => status,
+        ReadReport => report,
     }
 }
 
@@ -175,7 +178,7 @@ impl Service {
                 self.node.asked.note(now);
             }
         }
-        Ok(Request { epoch, message, body: call.body, left: call.deadline })
+        Ok(Request { epoch, peer: call.peer, message, body: call.body, left: call.deadline })
     }
 }
 

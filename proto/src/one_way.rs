@@ -1,0 +1,91 @@
+//! Detects peers that gossip in one direction only, as a node behind NAT without a forwarded port does.
+//!
+//! Every storage node dials every other and gossips with it every few seconds, so on a working link the two directions
+//! alternate. A long run in one direction means that connections cannot be opened in the other.
+
+use hayloft_common::id::NodeId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Longer than a restarted peer needs to be dialled again: the longest back-off, a connection and a round of gossip.
+const MIN_RUN: Duration = Duration::from_secs(25);
+/// A longer pause ends a run: the peer is gone in both directions.
+const MAX_PAUSE: Duration = Duration::from_secs(15);
+
+/// Who opened the connection that an exchange used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// The peer.
+    Inbound,
+    /// This node.
+    Outbound,
+}
+
+/// Consecutive exchanges in one direction.
+struct Run {
+    direction: Direction,
+    first: Duration,
+    last: Duration,
+}
+
+impl Run {
+    fn is_current(&self, now: Duration) -> bool {
+        now.saturating_sub(self.last) <= MAX_PAUSE
+    }
+
+    fn is_long(&self) -> bool {
+        self.last.saturating_sub(self.first) >= MIN_RUN
+    }
+}
+
+/// The latest run of each peer.
+#[derive(Default)]
+pub(crate) struct OneWay(BTreeMap<NodeId, Run>);
+
+impl OneWay {
+    /// Records a successful exchange. Returns true once per run, when the link turns out to be one-way.
+    pub(crate) fn record(&mut self, peer: NodeId, direction: Direction, now: Duration) -> bool {
+        match self.0.get_mut(&peer) {
+            Some(run) if run.direction == direction && run.is_current(now) => {
+                let was_long = run.is_long();
+                run.last = now;
+                run.is_long() && !was_long
+            }
+            _ => {
+                self.0.insert(peer, Run { direction, first: now, last: now });
+                false
+            }
+        }
+    }
+
+    /// The only direction that works, if the link is one-way.
+    pub(crate) fn direction(&self, peer: NodeId, now: Duration) -> Option<Direction> {
+        self.0.get(&peer).filter(|run| run.is_long() && run.is_current(now)).map(|run| run.direction)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: NodeId = NodeId([1; 32]);
+
+    #[test]
+    fn a_long_run_is_reported_once_and_ends_with_the_other_direction_or_silence() {
+        let (mut links, at) = (OneWay::default(), Duration::from_secs);
+        let reported = (0..=12).filter(|i| links.record(PEER, Direction::Inbound, at(5 * i)));
+        assert_eq!(reported.collect::<Vec<_>>(), [5]);
+        assert_eq!(links.direction(PEER, at(61)), Some(Direction::Inbound));
+        assert_eq!(links.direction(PEER, at(80)), None, "the peer is gone");
+        links.record(PEER, Direction::Outbound, at(62));
+        assert_eq!(links.direction(PEER, at(62)), None);
+    }
+
+    #[test]
+    fn a_peer_that_restarts_is_not_one_way() {
+        let (mut links, at) = (OneWay::default(), Duration::from_secs);
+        for second in [0, 600, 605, 610, 615] {
+            assert!(!links.record(PEER, Direction::Inbound, at(second)));
+        }
+    }
+}
