@@ -15,7 +15,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Storage node {{ $labels.id }} in {{ $labels.role_zone }} is down"
-          description: "Everything works, with one copy less in reserve."
+          description: "Its data has one copy less. `hayloft status` shows the last dial error."
       - alert: HayloftCopiesMissing
         expr: "min(cluster_partitions_all_ok) < max(cluster_partitions)"
         for: 1h
@@ -35,7 +35,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Disk {{ $labels.path }} of {{ $labels.instance }} is set aside"
+          summary: "Disk {{ $labels.path }} of {{ $labels.instance }} takes no writes"
           description: "Its data is being copied anew from the other nodes."
       - alert: HayloftDiskNearlyFull
         expr: "hayloft_disk_avail_bytes / hayloft_disk_total_bytes < 0.05"

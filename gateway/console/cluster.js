@@ -37,22 +37,52 @@ export function namesOf(nodes) {
   return (id) => names.get(id) ?? id.slice(0, 16);
 }
 
-/** @param {Node} node */
-function stateOf(node) {
+/**
+ * A message of the gateway, with its `commands` as code.
+ * @param {string} text
+ */
+export function withCode(text) {
+  return text.split("`").map((part, i) => (i % 2 ? h("code", {}, part) : part));
+}
+
+/** @param {string[]} warnings */
+export function warningList(warnings) {
+  return warnings.length ? h("div", {}, h("h3", { class: "warn" }, "Warnings"), h("ul", {}, warnings.map((text) => h("li", {}, withCode(text))))) : null;
+}
+
+/** @type {Record<string, [string, string] | undefined>} */
+const TROUBLE = {
+  unreachable: ["bad", "running, but unreachable"],
+  unresponsive: ["bad", "connected, but not responding"],
+  readOnly: ["bad", "up, but takes no writes"],
+  refilling: ["warn", "being refilled, not a copy yet"],
+};
+
+/**
+ * @param {Node} node
+ * @param {string} state in GetClusterHealth
+ */
+function stateOf(node, state) {
+  const trouble = TROUBLE[state];
+  const fetching = node.resyncQueueLen ? `, fetches ${count(node.resyncQueueLen, "block")}${node.resyncSecsLeft ? `, about ${duration(node.resyncSecsLeft)}` : ""}` : "";
+  if (trouble) return [trouble[0], trouble[1] + fetching];
   if (!node.isUp) return ["bad", node.lastSeenSecsAgo === undefined ? "down, never seen" : `down, seen ${duration(node.lastSeenSecsAgo)} ago`];
-  if (node.resyncQueueLen) return ["warn", `up, fetches ${count(node.resyncQueueLen, "block")}${node.resyncSecsLeft ? `, about ${duration(node.resyncSecsLeft)}` : ""}`];
-  return node.draining ? ["warn", "up, gives its data away"] : ["good", "up"];
+  if (node.disks?.some((disk) => disk.trouble)) return ["warn", `up, with a disk problem${fetching}`];
+  if (fetching) return ["warn", `up${fetching}`];
+  return node.draining ? ["warn", "up, draining"] : ["good", "up"];
 }
 
 /**
  * @param {Node} node
  * @param {string} name
+ * @param {{nodes?: {id: string, state: string}[], failedLinks?: {to: string, error: string}[]}} health
  */
-function nodeCard(node, name) {
-  const [kind, state] = stateOf(node);
+function nodeCard(node, name, health) {
+  const [kind, state] = stateOf(node, health.nodes?.find(({ id }) => id === node.id)?.state ?? "");
+  const failed = health.failedLinks?.find((link) => link.to === node.id);
   const disks = (node.disks ?? []).map((disk) =>
-    h("li", { class: disk.trouble ? "bad" : undefined }, h("code", {}, disk.path), meter(disk.total - disk.available, disk.total, `Room used on ${disk.path}`),
-      disk.trouble ? `Set aside: ${disk.trouble}` : `${size(disk.available)} of ${size(disk.total)} free`));
+    h("li", { class: disk.trouble ? "bad" : undefined }, h("code", {}, disk.path), meter(disk.total - disk.available, disk.total, `Space used on ${disk.path}`),
+      disk.trouble ?? `${size(disk.available)} of ${size(disk.total)} free`));
   const metadata = node.metadataPartition;
   const snapshot = () => ask({ title: `Snapshot of the metadata of ${name}`, text: "A copy of the node's database, in its metadata directory: for before something risky.", action: "Take it" }, async () => {
     const { success, error } = await act("CreateMetadataSnapshot", {}, { node: node.id });
@@ -74,6 +104,7 @@ function nodeCard(node, name) {
     { class: `card node ${kind}` },
     h("h3", {}, name),
     h("p", { class: kind }, state),
+    failed ? h("p", {}, `Last dial error: ${failed.error}`) : null,
     disks.length ? h("ul", { class: "disks" }, disks) : null,
     metadata ? h("p", { class: "soft" }, `Metadata: ${size(metadata.available)} of ${size(metadata.total)} free`) : null,
     h("p", { class: "soft" }, [node.addr, node.garageVersion && `version ${node.garageVersion}`, node.role?.capacity && `gives ${size(node.role.capacity)}`, ...(node.role?.tags ?? [])].filter(Boolean).join(" · ")),
@@ -100,7 +131,7 @@ export function progress(history) {
 export async function showCluster(place) {
   const content = h("div", { class: "cards" });
   const draw = async () => {
-    const [status, history] = await Promise.all([read("GetClusterStatus"), read("GetClusterLayoutHistory")]);
+    const [status, health, history] = await Promise.all([read("GetClusterStatus"), read("GetClusterHealth"), read("GetClusterLayoutHistory")]);
     /** @type {Map<string, Node[]>} */
     const zones = new Map();
     for (const node of status.nodes) {
@@ -111,7 +142,7 @@ export async function showCluster(place) {
     const sorted = [...zones].sort(([a], [b]) => Number(!a) - Number(!b) || a.localeCompare(b));
     content.replaceChildren(
       ...[progress(history)].filter((card) => card !== null),
-      ...sorted.map(([zone, nodes]) => h("section", { class: "zone" }, h("h2", {}, zone || "Without a place in the layout"), nodes.map((node) => nodeCard(node, name(node.id))))),
+      ...sorted.map(([zone, nodes]) => h("section", { class: "zone" }, h("h2", {}, zone || "No role in the layout"), nodes.map((node) => nodeCard(node, name(node.id), health)))),
     );
   };
   await draw();

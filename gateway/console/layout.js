@@ -3,7 +3,7 @@
 import { act, read } from "./api.js";
 import { ask, button, h, input, say, table } from "./dom.js";
 import { count, readSize, size } from "./format.js";
-import { namesOf, progress } from "./cluster.js";
+import { namesOf, progress, warningList } from "./cluster.js";
 
 /**
  * @param {any} before the layout in force
@@ -30,6 +30,7 @@ function comparison(before, preview, name) {
     h("p", {}, h("strong", {}, size(statistics.effectiveCapacity)), " of your data will fit in", before.version > 0 ? `; now it is ${size(room)}` : "",
       `. Everything is kept ${statistics.replicationFactor} times, at ${count(statistics.effectiveZoneRedundancy, "site")}.`),
     statistics.lowUsableCapacity ? h("p", { class: "warn" }, "Much of the room can't be used this way: sites of about the same size use more of it.") : null,
+    warningList(preview.newLayout.warnings ?? []),
     table("Nodes before and after", ["Node", "Site", ">Used of it now", ">Then", ">Fetches"], rows),
     h("details", {}, h("summary", {}, "How it was computed"), h("pre", { tabindex: "0" }, preview.message.join("\n"))),
   );

@@ -3,6 +3,7 @@
 import { ask, read } from "./api.js";
 import { h, meter, svg } from "./dom.js";
 import { count, duration, moment, size } from "./format.js";
+import { namesOf, warningList, withCode } from "./cluster.js";
 import { eventText } from "./events.js";
 
 const INTERVAL = 2000;
@@ -10,68 +11,78 @@ const SAMPLES = 60;
 
 /** @typedef {import("./cluster.js").Node} Node */
 
-/** @param {any} health */
-function verdict(health) {
-  const { storageNodes, storageNodesUp, partitions } = health;
-  if (partitions === 0) return ["warn", "The cluster has no layout yet.", "Give its nodes their places first."];
-  const nodes = `${storageNodesUp} of ${count(storageNodes, "storage node")} up.`;
-  switch (health.status) {
-    case "healthy":
-      return ["good", "All is well.", `${nodes} Everything has all its copies.`];
-    case "degraded":
-      return ["warn", "Everything works, with less in reserve.", nodes];
-    default:
-      return ["bad", "Some data can't be reached.", nodes];
-  }
-}
+/**
+ * The answer of GetClusterHealth. The gateway computes every figure; this page only shows them.
+ * @typedef {object} Health
+ * @property {"healthy" | "degraded" | "unavailable"} status
+ * @property {string} summary
+ * @property {number} storageNodes
+ * @property {number} storageNodesUp
+ * @property {string[]} [problems]
+ * @property {string[]} [advice]
+ * @property {string[]} [warnings]
+ * @property {{replicationFactor: number, copies: number, zones: number, zonesUp: number, zoneFailuresTolerated: number}} [redundancy]
+ * @property {{freeBytes: number, totalBytes: number, limitedBy: string, estimated: boolean}} [capacity]
+ * @property {{buckets: number, objects: number, bytes: number}} [stored]
+ * @property {{id: string, state: string}[]} [nodes]
+ */
 
-/** @param {any} health */
+const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warn", "Degraded"], unavailable: ["bad", "Unavailable"] };
+
+/** @param {Health} health */
 function healthCard(health) {
-  const [kind, title, text] = verdict(health);
-  /** @type {string[]} */
-  const problems = health.problems ?? [];
-  const todo = problems.map((problem, i) => h("li", {}, h("strong", {}, problem), " ", health.advice?.[i]));
+  const { redundancy, problems = [], advice = [], warnings = [] } = health;
+  const [kind, title] = redundancy ? VERDICTS[health.status] : ["warn", "Not set up"];
+  const todo = problems.map((problem, i) => h("li", {}, h("strong", {}, problem), " ", withCode(advice[i] ?? "")));
+  const figures = redundancy && [
+    `Copies: ${redundancy.copies} of ${redundancy.replicationFactor} serving`,
+    `Zones: ${redundancy.zonesUp} of ${redundancy.zones} up, ${redundancy.zoneFailuresTolerated} more can fail`,
+    `Storage nodes: ${health.storageNodesUp} of ${health.storageNodes} up`,
+  ];
   return h(
     "section",
     { class: `card health ${kind}` },
-    h("h2", {}, title),
-    h("p", {}, text, " ", health.partitions === 0 ? h("a", { href: "#/layout" }, "To the layout") : null),
+    h("h2", { class: kind === "good" ? undefined : kind }, title),
+    h("p", {}, health.summary),
+    figures ? h("p", { class: "soft" }, figures.join(" · ")) : h("p", {}, h("a", { href: "#/layout" }, "Create the layout")),
     todo.length ? h("div", {}, h("h3", {}, "What to do now"), h("ul", {}, todo)) : null,
+    warningList(warnings),
+  );
+}
+
+/** @param {Health} health */
+function spaceCard({ capacity, stored }) {
+  const about = capacity?.estimated ? "About " : "";
+  return h(
+    "section",
+    { class: "card" },
+    h("h2", {}, "Storage"),
+    stored ? h("p", {}, h("strong", {}, size(stored.bytes)), ` stored: ${count(stored.objects, "object")} in ${count(stored.buckets, "bucket")}.`) : null,
+    capacity
+      ? [
+          meter(capacity.totalBytes - capacity.freeBytes, capacity.totalBytes, "Usable space in use"),
+          h("p", {}, about, h("strong", {}, size(capacity.freeBytes)), ` free of ${size(capacity.totalBytes)} usable.`),
+          h("p", { class: "soft" }, `Limited by ${capacity.limitedBy}, the node that fills up first.`),
+        ]
+      : h("p", {}, "No space is usable without a layout."),
   );
 }
 
 /**
  * @param {Node[]} nodes
- * @param {any} layout
+ * @param {Health} health
  */
-function spaceCard(nodes, layout) {
-  const disks = nodes.filter((node) => node.role).map((node) => node.dataPartition ?? { available: 0, total: 0 });
-  const total = disks.reduce((sum, disk) => sum + disk.total, 0);
-  const free = disks.reduce((sum, disk) => sum + disk.available, 0);
-  const copies = layout.parameters.replicationFactor ?? 3;
-  return h(
-    "section",
-    { class: "card" },
-    h("h2", {}, "Room"),
-    meter(total - free, total, "Room used on the disks"),
-    h("p", {}, `${size(total - free)} of ${size(total)} on the disks used.`),
-    h("p", { class: "soft" }, `With ${copies} copies of everything there is room for about ${size(free / copies)} more.`),
-  );
-}
-
-/** @param {Node[]} nodes */
-function repairCard(nodes) {
+function repairCard(nodes, { redundancy, nodes: states = [] }) {
   const busy = nodes.filter((node) => (node.resyncQueueLen ?? 0) > 0);
   const blocks = busy.reduce((sum, node) => sum + (node.resyncQueueLen ?? 0), 0);
   const left = Math.max(0, ...busy.map((node) => node.resyncSecsLeft ?? 0));
-  return h(
-    "section",
-    { class: "card" },
-    h("h2", {}, "Repair"),
-    blocks === 0
-      ? h("p", {}, "Nothing is missing.")
-      : h("p", {}, `${count(blocks, "block")} to fetch on ${count(busy.length, "node")}`, left ? `, about ${duration(left)} to go.` : "."),
-  );
+  const refilling = states.filter((node) => node.state === "refilling").map((node) => namesOf(nodes)(node.id));
+  const lines = [
+    redundancy && redundancy.copies < redundancy.replicationFactor && `Some data has only ${redundancy.copies} of its ${redundancy.replicationFactor} copies.`,
+    refilling.length > 0 && `Being refilled: ${refilling.join(", ")}.`,
+    blocks > 0 && `${count(blocks, "block")} to fetch on ${count(busy.length, "node")}${left ? `, about ${duration(left)} left` : ""}.`,
+  ].filter(Boolean);
+  return h("section", { class: "card" }, h("h2", {}, "Repair"), (lines.length ? lines : ["Nothing to repair."]).map((text) => h("p", {}, text)));
 }
 
 /** @typedef {{atMs: number, requests: number, failures: number, received: number, sent: number}} Traffic */
@@ -123,28 +134,27 @@ function trafficCard(first) {
 
 /** @type {import("./app.js").Page} */
 export async function showOverview(place) {
-  const [health, status, layout, events, traffic] = await Promise.all([
+  const [health, status, events, traffic] = await Promise.all([
     read("GetClusterHealth"),
     read("GetClusterStatus"),
-    read("GetClusterLayout"),
     read("ListEvents", { limit: "6" }).catch(() => ({ events: [] })),
     ask("traffic"),
   ]);
   const { card, stop } = trafficCard(traffic);
   const state = h("div", { class: "cards" });
   /**
-   * @param {any} newHealth
+   * @param {Health} newHealth
    * @param {any} newStatus
    */
   const draw = (newHealth, newStatus) =>
-    state.replaceChildren(healthCard(newHealth), spaceCard(newStatus.nodes, layout), repairCard(newStatus.nodes), card);
+    state.replaceChildren(healthCard(newHealth), spaceCard(newHealth), repairCard(newStatus.nodes, newHealth), card);
   draw(health, status);
   /** @type {any[]} */
   const latest = events.events;
   place.append(
     h("h1", {}, "Overview"),
     state,
-    h("section", { class: "card" }, h("h2", {}, "Lately"),
+    h("section", { class: "card" }, h("h2", {}, "Recent events"),
       latest.length ? h("ul", { class: "events" }, latest.map((event) => h("li", { class: event.kind }, eventText(event), " ", h("span", { class: "soft" }, moment(event.at))))) : h("p", {}, "Nothing has happened yet."),
       h("p", {}, h("a", { href: "#/events" }, "All events"))),
   );

@@ -3,6 +3,7 @@
 //! [`start`] takes the seams from the caller, so that the simulator runs the same gateway on a simulated network and
 //! clock; [`run`] gives it the operating system's and waits for the signal to stop.
 
+use crate::admin::health::{Monitor, set_gauges};
 use crate::admin::{Access, Admin, Domains};
 use crate::auth::{AuthConfig, PublicUrl};
 use crate::console::{BesideAdmin, Console, Setup};
@@ -42,7 +43,6 @@ use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::secure::Secure;
 use hayloft_proto::secure::tls::TlsSecure;
-use parking_lot::Mutex;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -392,15 +392,14 @@ fn admin(
         metrics,
         region: config.s3_api.s3_region.clone(),
         access: ArcSwap::from_pointee((&config.admin).into()),
+        monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone()),
         tls,
         domains: Domains { s3: config.s3_api.root_domain.clone(), web: config.s3_web.root_domain.clone() },
-        seen: Mutex::default(),
     }
 }
 
 /// Brings the gauges of cluster and buffers up to date before each scrape.
 fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig) -> Result<(), MetricError> {
-    use hayloft_proto::admin::HealthStatus;
     let gauges = ClusterMetrics::new(metrics)?;
     let buffers = BlockBufferMetrics::new(metrics)?;
     let rtt = peer_rtt(metrics)?;
@@ -412,16 +411,8 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
     let admin = admin.clone();
     let as_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     metrics.on_scrape(move || {
-        let health = admin.cluster_health();
-        gauges.healthy.set(i64::from(health.status == HealthStatus::Healthy));
-        gauges.available.set(i64::from(health.status != HealthStatus::Unavailable));
-        gauges.connected_nodes.set(as_i64(health.connected_nodes));
-        gauges.known_nodes.set(as_i64(health.known_nodes));
-        gauges.storage_nodes.set(as_i64(health.storage_nodes));
-        gauges.storage_nodes_ok.set(as_i64(health.storage_nodes_up));
-        gauges.partitions.set(as_i64(health.partitions));
-        gauges.partitions_quorum.set(as_i64(health.partitions_quorum));
-        gauges.partitions_all_ok.set(as_i64(health.partitions_all_ok));
+        set_gauges(&gauges, &admin.monitor.health());
+        admin.monitor.count_for_metrics();
         let layout = admin.membership.cluster().layout();
         gauges.set_replication_factor(layout.current.parameters.replication_factor);
         let (uploads, downloads) = admin.gateway.free_memory();

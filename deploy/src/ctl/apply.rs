@@ -1,10 +1,10 @@
 //! Applying what is staged, and how its options are read.
 
-use super::layout_text::{lines, show_current};
+use super::layout_text::{lines, show_current, show_warnings};
 use super::report::Report;
 use crate::client::{Client, read};
 use hayloft_common::config::size::{parse_duration, parse_size};
-use hayloft_proto::admin::{AppliedLayout, AppliedState, ApplyClusterLayout, Endpoint};
+use hayloft_proto::admin::{AppliedLayout, AppliedState, ApplyClusterLayout, Endpoint, Node};
 use std::time::Duration;
 
 pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
@@ -15,6 +15,13 @@ pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     }
 }
 
+/// The capacity of a node that is given none: the free space on its data disks, rounded down to three digits.
+pub(super) fn capacity_of_disks(node: &Node) -> Option<u64> {
+    let free = node.data_partition?.available;
+    let unit = 10_u64.pow(free.checked_ilog10()?.saturating_sub(2));
+    Some(free / unit * unit)
+}
+
 pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|error| error.to_string())
 }
@@ -22,7 +29,12 @@ pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
 pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Report> {
     let json = client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version }).await?;
     let applied: AppliedLayout = read(Endpoint::ApplyClusterLayout, &json)?;
-    let text = lines(&applied.message) + "\n" + &show_current(&applied.layout) + "\n" + outcome(&applied);
+    let text = lines(&applied.message)
+        + "\n"
+        + &show_current(&applied.layout)
+        + &show_warnings(&applied.layout.warnings)
+        + "\n"
+        + outcome(&applied);
     Ok(Report::new(json, text))
 }
 

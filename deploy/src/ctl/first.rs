@@ -1,8 +1,9 @@
 //! `hayloft layout first`: the first layout of a new cluster in one step, for scripts and platforms that start it.
 
-use super::apply::{apply, parse_capacity, parse_timeout};
+use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
 use super::report::Report;
 use crate::client::{Client, ClientError, read};
+use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::format_duration;
 use hayloft_proto::admin::{
@@ -20,9 +21,9 @@ pub struct First {
     /// Storage nodes to wait for. All that are up get a role
     #[arg(long, value_name = "N")]
     nodes: usize,
-    /// Space that each offers for data, such as 500G or 2TiB
+    /// Space that each offers for data, such as 500G or 2TiB [default: the free space on its data disks]
     #[arg(short, long, value_parser = parse_capacity)]
-    capacity: u64,
+    capacity: Option<u64>,
     /// The zone of all [default: each node is a zone, named by its host]
     #[arg(short, long)]
     zone: Option<String>,
@@ -56,7 +57,7 @@ pub(super) async fn run(client: &Client, first: &First) -> anyhow::Result<Report
         let text = format!("The cluster has a layout: version {} stays.\n", status.layout_version);
         return Ok(Report::new(json, text));
     }
-    client.post(Endpoint::UpdateClusterLayout, &[], &update(first, up(&status))).await?;
+    client.post(Endpoint::UpdateClusterLayout, &[], &update(first, up(&status))?).await?;
     apply(client, 1).await
 }
 
@@ -68,21 +69,24 @@ fn up(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| node.is_up)
 }
 
-fn update<'a>(first: &First, nodes: impl Iterator<Item = &'a Node>) -> UpdateClusterLayout {
+fn update<'a>(first: &First, nodes: impl Iterator<Item = &'a Node>) -> anyhow::Result<UpdateClusterLayout> {
     let roles: Vec<RoleChange> = nodes
         .map(|node| {
             let own = node.hostname.clone().unwrap_or_else(|| node.id.to_string()[..16].to_owned());
+            let capacity = first.capacity.or_else(|| capacity_of_disks(node));
+            let capacity = capacity
+                .with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
             let zone = first.zone.clone().unwrap_or(own);
-            RoleChange::Assign {
+            Ok(RoleChange::Assign {
                 id: node.id,
-                role: NodeRole { zone, capacity: Some(first.capacity), tags: vec![] },
-            }
+                role: NodeRole { zone, capacity: Some(capacity), tags: vec![] },
+            })
         })
-        .collect();
+        .collect::<anyhow::Result<_>>()?;
     let parameters = LayoutParameters {
         zone_redundancy: Some(ZoneRedundancy::Maximum),
         replication_factor: Some(first.replication_factor.unwrap_or_else(|| roles.len().min(3))),
         partition_bits: None,
     };
-    UpdateClusterLayout { roles, parameters: Some(parameters) }
+    Ok(UpdateClusterLayout { roles, parameters: Some(parameters) })
 }

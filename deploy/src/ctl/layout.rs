@@ -1,9 +1,9 @@
 //! `hayloft layout`: stage changes, look at what they would do, apply them.
 
-use super::apply::{apply, parse_capacity, parse_timeout};
+use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
 use super::find::{confirm, find_node};
 use super::first::{self, First};
-use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged};
+use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged, show_warnings};
 use super::progress;
 use super::report::Report;
 use crate::client::{Client, read};
@@ -70,13 +70,13 @@ pub enum LayoutCommand {
 /// A role for nodes.
 #[derive(Args, Debug)]
 pub struct Assign {
-    /// Ids of nodes, or unique beginnings of ids
+    /// Host names or ids of nodes, or unique beginnings of ids
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// Zone (site) where they stand: nodes of one zone may fail together
     #[arg(short, long)]
     zone: Option<String>,
-    /// Space that they offer for data, such as 500G or 2TiB
+    /// Space that they offer for data, such as 500G or 2TiB [default for a new node: the free space on its data disks]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
     /// Text for people, shown in tables; may be repeated
@@ -160,7 +160,7 @@ pub(super) async fn get_layout(client: &Client) -> anyhow::Result<(Value, Cluste
 }
 
 /// The layout, and the ids that a prefix may mean.
-async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
+pub(super) async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
     let (_, layout) = get_layout(client).await?;
     let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
     Ok((layout, read(Endpoint::GetClusterStatus, &json)?))
@@ -201,8 +201,14 @@ fn assignments(
         let old = role_of(layout, *id);
         let zone = assign.zone.clone().or_else(|| old.as_ref().map(|role| role.zone.clone()));
         let capacity = assign.capacity.or_else(|| old.as_ref().and_then(|role| role.capacity));
-        let (Some(zone), Some(capacity)) = (zone, capacity) else {
-            anyhow::bail!("node {node} has no role yet: give its zone (-z) and its capacity (-c)");
+        let Some(zone) = zone else {
+            anyhow::bail!("node {node} has no role yet: give its zone (-z)");
+        };
+        let of_disks = || status.nodes.iter().find(|known| known.id == *id).and_then(capacity_of_disks);
+        let Some(capacity) = capacity.or_else(of_disks) else {
+            anyhow::bail!(
+                "node {node} has no role yet and reports no free disk space: give its capacity (-c)"
+            );
         };
         let tags = if assign.tags.is_empty() {
             old.map(|role| role.tags).unwrap_or_default()
@@ -218,6 +224,7 @@ pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> any
     let json = client.post(Endpoint::UpdateClusterLayout, &[], update).await?;
     let layout: ClusterLayout = read(Endpoint::UpdateClusterLayout, &json)?;
     let text = show_staged(&layout)
+        + &show_warnings(&layout.warnings)
         + "\nNothing is applied yet: see `hayloft layout show`, then `hayloft layout apply`.\n";
     Ok(Report::new(json, text))
 }
@@ -238,7 +245,7 @@ async fn show_all(client: &Client) -> anyhow::Result<Report> {
             + "\n"
             + &show_preview(&preview(client).await?.1, layout.version);
     } else {
-        text += "\nNo changes are staged.\n";
+        text = text + &show_warnings(&layout.warnings) + "\nNo changes are staged.\n";
     }
     Ok(Report::new(json, text))
 }
@@ -283,6 +290,7 @@ mod tests {
                 {"id": id(0xaa), "remove": true},
             ],
             "stagedParameters": {"zoneRedundancy": "maximum"},
+            "hostnames": {"aa".repeat(32): "attic", "bb".repeat(32): "cellar"},
         }))
         .unwrap()
     }
@@ -321,12 +329,12 @@ mod tests {
     fn a_layout_is_shown_with_roles_and_staged_changes() {
         let text = show_current(&layout()) + &show_staged(&layout());
         assert!(
-            text.contains("aaaaaaaaaaaaaaaa  paris   10.0 GB  5.0 GB (50%)         256  ssd\n"),
+            text.contains("aaaaaaaaaaaaaaaa  attic     paris   10.0 GB  5.0 GB (50%)         256  ssd\n"),
             "{text}"
         );
         assert!(text.contains("Spread over:    at least 2 zones\n"), "{text}");
-        assert!(text.contains("  bbbbbbbbbbbbbbbb  new     lyon    2.0 GB\n"), "{text}");
-        assert!(text.contains("  aaaaaaaaaaaaaaaa  remove\n"), "{text}");
+        assert!(text.contains("  bbbbbbbbbbbbbbbb  cellar    new     lyon    2.0 GB\n"), "{text}");
+        assert!(text.contains("  aaaaaaaaaaaaaaaa  attic     remove\n"), "{text}");
         assert!(text.contains("  Spread over: as many zones as possible\n"), "{text}");
     }
 

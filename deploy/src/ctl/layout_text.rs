@@ -1,8 +1,9 @@
 //! How layouts are shown to people.
 
 use super::report::fields;
-use super::table::Table;
+use super::table::{Table, shown};
 use hayloft_common::config::size::human_size;
+use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{ClusterLayout, LayoutParameters, LayoutPreview, RoleChange, ZoneRedundancy};
 use std::fmt::Write as _;
 
@@ -27,11 +28,22 @@ fn parameter_fields(parameters: &LayoutParameters) -> Vec<(&'static str, String)
     pairs
 }
 
+fn hostname(layout: &ClusterLayout, id: NodeId) -> String {
+    layout.hostnames.get(&id).cloned().unwrap_or_default()
+}
+
+/// The gateway's warnings, after an empty line; nothing if there are none.
+pub(super) fn show_warnings(warnings: &[String]) -> String {
+    let lines: Vec<String> =
+        warnings.iter().map(|warning| format!("\nWarning: {}", shown(warning))).collect();
+    if lines.is_empty() { String::new() } else { lines.concat() + "\n" }
+}
+
 pub(super) fn show_current(layout: &ClusterLayout) -> String {
     if layout.version == 0 {
         return "No layout is applied yet.\n".into();
     }
-    let mut table = Table::new(&["ID", "Zone", ">Capacity", ">Usable", ">Partitions", "Tags"]);
+    let mut table = Table::new(&["ID", "Hostname", "Zone", ">Capacity", ">Usable", ">Partitions", "Tags"]);
     for node in &layout.roles {
         let usable = match (node.usable_capacity, node.capacity) {
             (Some(usable), Some(capacity)) if capacity > 0 => {
@@ -41,6 +53,7 @@ pub(super) fn show_current(layout: &ClusterLayout) -> String {
         };
         table.row([
             node.id.to_string()[..16].to_owned(),
+            hostname(layout, node.id),
             node.zone.clone(),
             node.capacity.map_or("gateway".into(), human_size),
             usable,
@@ -59,17 +72,18 @@ pub(super) fn show_staged(layout: &ClusterLayout) -> String {
         return "No changes are staged.\n".into();
     }
     let mut text = "Staged changes:\n".to_owned();
-    let mut table = Table::new(&["  ID", "Change", "Zone", ">Capacity", "Tags"]);
+    let mut table = Table::new(&["  ID", "Hostname", "Change", "Zone", ">Capacity", "Tags"]);
     for change in &layout.staged_role_changes {
         let id = format!("  {}", &change.id().to_string()[..16]);
+        let host = hostname(layout, change.id());
         match change {
             RoleChange::Assign { role, .. } => {
                 let known = layout.roles.iter().any(|node| node.id == change.id());
                 let word = if known { "change" } else { "new" };
                 let capacity = role.capacity.map_or("gateway".into(), human_size);
-                table.row([id, word.to_owned(), role.zone.clone(), capacity, role.tags.join(", ")]);
+                table.row([id, host, word.to_owned(), role.zone.clone(), capacity, role.tags.join(", ")]);
             }
-            RoleChange::Remove { .. } => table.row([id, "remove".to_owned()]),
+            RoleChange::Remove { .. } => table.row([id, host, "remove".to_owned()]),
         }
     }
     if !table.is_empty() {
@@ -90,9 +104,10 @@ pub(super) fn show_preview(preview: &LayoutPreview, version: u64) -> String {
             )
         }
         LayoutPreview::Possible { message, new_layout, .. } => format!(
-            "If applied:\n{}\n{}\nTo apply: hayloft layout apply --version {}\nTo drop:  hayloft layout revert --yes\n",
+            "If applied:\n{}\n{}{}\nTo apply: hayloft layout apply --version {}\nTo drop:  hayloft layout revert --yes\n",
             lines(message),
             show_current(new_layout),
+            show_warnings(&new_layout.warnings),
             version + 1
         ),
     }

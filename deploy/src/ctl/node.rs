@@ -1,14 +1,14 @@
-//! `hayloft node`: what concerns one node. Replacing stages a node in another's place.
+//! `hayloft node`: what concerns one node. Replacing stages a node in another's place; forgetting drops one that is gone.
 
 use super::apply::{apply, parse_capacity};
 use super::find::find_node;
-use super::layout::{get_layout, role_of, staged};
+use super::layout::{known_nodes, role_of, staged};
 use super::layout_text::has_staged;
 use super::report::Report;
-use crate::client::{Client, read};
+use crate::client::Client;
 use clap::{Args, Subcommand};
 use hayloft_proto::admin::{
-    ClusterLayout, ClusterStatus, Endpoint, NodeRole, RoleChange, UpdateClusterLayout,
+    ClusterLayout, ClusterStatus, Endpoint, ForgetClusterNode, NodeRole, RoleChange, UpdateClusterLayout,
 };
 
 /// Commands about nodes.
@@ -16,6 +16,11 @@ use hayloft_proto::admin::{
 pub enum NodeCommand {
     /// Stage a node in another's place: it takes over zone, capacity and tags, and the other one loses its role
     Replace(Replace),
+    /// Stop listing and dialling a node that has no role and is down. It reappears if it is ever started again
+    Forget {
+        /// Its hostname, id, or unique beginning of an id
+        node: String,
+    },
 }
 
 /// One node for another.
@@ -36,13 +41,19 @@ pub struct Replace {
 pub(super) async fn run(client: &Client, command: &NodeCommand) -> anyhow::Result<Report> {
     match command {
         NodeCommand::Replace(replace) => run_replace(client, replace).await,
+        NodeCommand::Forget { node } => forget(client, node).await,
     }
 }
 
+async fn forget(client: &Client, node: &str) -> anyhow::Result<Report> {
+    let (layout, status) = known_nodes(client).await?;
+    let id = find_node(node, &layout, &status)?;
+    let json = client.post(Endpoint::ForgetClusterNode, &[], &ForgetClusterNode { id }).await?;
+    Ok(Report::new(json, format!("Node {} is forgotten. It reappears if it is started again.\n", id.short())))
+}
+
 async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Report> {
-    let (_, layout) = get_layout(client).await?;
-    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
-    let status: ClusterStatus = read(Endpoint::GetClusterStatus, &json)?;
+    let (layout, status) = known_nodes(client).await?;
     anyhow::ensure!(
         !replace.apply || !has_staged(&layout),
         "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"

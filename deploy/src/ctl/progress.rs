@@ -68,6 +68,11 @@ fn partitions(history: &ClusterLayoutHistory) -> (u64, u64) {
     (total.saturating_sub(left), total)
 }
 
+/// Blocks that nodes still have to fetch in this change.
+fn blocks_left(history: &ClusterLayoutHistory) -> u64 {
+    history.nodes.iter().filter(|node| !node.synced).filter_map(|node| node.blocks_left).sum()
+}
+
 /// Partitions that a node has left.
 fn left(node: &LayoutNodeProgress) -> u64 {
     let all = node.partitions_to_sync as u64;
@@ -134,6 +139,9 @@ pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     let (done, total) = partitions(history);
     if history.phase == LayoutPhase::Introduced && total > 0 {
         let _ = write!(line, ", {done} of {total} partitions done");
+    }
+    if let blocks @ 1.. = blocks_left(history) {
+        let _ = write!(line, ", {blocks} blocks left");
     }
     let waiting: Vec<String> = history.nodes.iter().filter(|node| node.waited_for).map(name).collect();
     if !waiting.is_empty() {
@@ -204,14 +212,17 @@ fn bar(done: u64, total: u64) -> String {
     format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR as usize - full), share(100))
 }
 
-/// Time that is left if the rest goes as fast as what was done since `start`.
+/// Time that is left if the rest goes as fast as what was done in `passed`. None below a second: the change then waits for
+/// something that this count does not measure.
 fn time_left(done_then: u64, done: u64, total: u64, passed: Duration) -> Option<Duration> {
     let since = done.checked_sub(done_then).filter(|since| *since > 0)?;
     if passed < RATE_AFTER {
         return None;
     }
     let left = total.saturating_sub(done) as f64;
-    Duration::try_from_secs_f64(passed.as_secs_f64() / since as f64 * left).ok()
+    Duration::try_from_secs_f64(passed.as_secs_f64() / since as f64 * left)
+        .ok()
+        .filter(|time| time.as_secs() > 0)
 }
 
 /// Shows progress on standard error: one line rewritten on a terminal, a line now and then elsewhere.
@@ -219,12 +230,19 @@ struct Display {
     terminal: bool,
     /// Epoch, time and partitions done when the present phase was first seen.
     start: Option<(u64, Instant, u64)>,
+    /// The most blocks that were left in the present phase, and when.
+    most_blocks: (u64, Instant),
     last_line: Option<Instant>,
 }
 
 impl Display {
     fn new() -> Self {
-        Self { terminal: std::io::stderr().is_terminal(), start: None, last_line: None }
+        Self {
+            terminal: std::io::stderr().is_terminal(),
+            start: None,
+            most_blocks: (0, Instant::now()),
+            last_line: None,
+        }
     }
 
     fn show(&mut self, history: &ClusterLayoutHistory) {
@@ -239,7 +257,16 @@ impl Display {
             line = bar(done, total) + " ";
         }
         line += &one_line(history).unwrap_or_default();
-        if let Some(left) = time_left(done_then, done, total, since.elapsed()) {
+        let blocks = blocks_left(history);
+        if fresh || blocks > self.most_blocks.0 {
+            self.most_blocks = (blocks, Instant::now());
+        }
+        let (most, most_at) = self.most_blocks;
+        let for_rows = time_left(done_then, done, total, since.elapsed());
+        let for_blocks = time_left(0, most - blocks, most, most_at.elapsed());
+        if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
+            line += "; a node is down: the change goes on after a minute, unless a quorum needs that node";
+        } else if let Some(left) = for_rows.max(for_blocks) {
             let _ = write!(line, "; about {} left", duration(left));
         }
         let mut out = std::io::stderr().lock();
@@ -319,7 +346,7 @@ mod tests {
         let line = one_line(&history()).unwrap();
         assert_eq!(
             line,
-            "moving from version 3 to 4: new copies are being made, 320 of 512 partitions done; \
+            "moving from version 3 to 4: new copies are being made, 320 of 512 partitions done, 1234 blocks left; \
              waits for home2 (bbbbbbbb), cccccccccccccccc; 1 more queued"
         );
         let stable = ClusterLayoutHistory {
@@ -354,6 +381,8 @@ mod tests {
         assert_eq!(time_left(10, 10, 100, passed), None);
         assert_eq!(time_left(10, 20, 100, Duration::from_secs(1)), None);
         assert_eq!(time_left(10, 20, 100, passed), Some(Duration::from_secs(80)));
+        assert_eq!(time_left(10, 100, 100, passed), None, "never \"0 s left\" while the change goes on");
+        assert_eq!(time_left(0, 999, 1000, passed), None);
         assert_eq!(time_left(30, 20, 100, passed), None, "a new version began");
         assert_eq!(duration(Duration::from_secs(150)), "2 min");
     }

@@ -1,35 +1,47 @@
 //! `hayloft status`: nodes, roles and health.
 
+use super::layout_text::show_warnings;
 use super::progress::{duration, get_history, one_line};
 use super::report::{Report, ago, fields};
 use super::table::{Table, shown};
 use crate::client::{Client, read};
 use hayloft_common::config::size::human_size;
 use hayloft_proto::admin::{
-    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node,
+    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
 };
 use std::fmt::Write as _;
 use std::time::Duration;
 
 pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
-    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
+    let mut json = client.get(Endpoint::GetClusterStatus, &[]).await?;
     let health = client.get(Endpoint::GetClusterHealth, &[]).await?;
     let (_, history) = get_history(client).await?;
     let status = read(Endpoint::GetClusterStatus, &json)?;
     let text = show(&status, &read(Endpoint::GetClusterHealth, &health)?, &history);
+    if let Some(fields) = json.as_object_mut() {
+        fields.insert("health".to_owned(), health);
+    }
     Ok(Report::new(json, text))
 }
 
-fn state(node: &Node) -> String {
+fn state(node: &Node, health: &ClusterHealth) -> String {
+    let state = health.nodes.iter().find(|known| known.id == node.id).map(|known| known.state);
+    let up = match state {
+        Some(NodeState::Unreachable) => return "UNREACHABLE".into(),
+        Some(NodeState::Unresponsive) => return "UNRESPONSIVE".into(),
+        Some(NodeState::Refilling) => "REFILLING",
+        Some(NodeState::ReadOnly) => "READ-ONLY",
+        _ => "up",
+    };
     let blocks = node.resync_queue_len.unwrap_or(0);
     match (node.is_up, node.last_seen_secs_ago) {
         (true, _) if blocks > 0 => {
             let left =
                 node.resync_secs_left.map(|secs| format!(", about {}", duration(Duration::from_secs(secs))));
-            format!("up, fetches {blocks} blocks{}", left.unwrap_or_default())
+            format!("{up}, fetches {blocks} blocks{}", left.unwrap_or_default())
         }
-        (true, _) if node.draining => "up, draining".into(),
-        (true, _) => "up".into(),
+        (true, _) if node.draining => format!("{up}, draining"),
+        (true, _) => up.into(),
         (false, Some(seconds)) => format!("DOWN, seen {}", ago(seconds)),
         (false, None) => "DOWN, never seen".into(),
     }
@@ -51,7 +63,7 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
             role.and_then(|role| role.capacity).map(human_size).unwrap_or_default(),
             free.unwrap_or_default(),
             role.map(|role| role.tags.join(", ")).unwrap_or_default(),
-            state(node),
+            state(node, health),
             node.garage_version.clone().unwrap_or_default(),
         ]);
     }
@@ -59,40 +71,72 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
         if table.is_empty() { "No storage node is known yet.\n".to_owned() } else { table.to_string() };
     text += &disks(&status.nodes);
     text.push('\n');
-    let word = match health.status {
-        HealthStatus::Healthy => "healthy",
-        HealthStatus::Degraded if health.problems.is_empty() => {
-            "degraded: everything works, but some storage nodes are down"
-        }
-        HealthStatus::Degraded => "degraded: everything works, but see below",
-        HealthStatus::Unavailable => "UNAVAILABLE: some data has no quorum",
-    };
-    let mut pairs = vec![
-        ("Health", word.to_owned()),
-        ("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)),
-        (
+    let mut pairs = vec![("Health", verdict(health))];
+    if let Some(redundancy) = health.redundancy {
+        let (serving, wanted) = (redundancy.copies, redundancy.replication_factor);
+        pairs.push(("Copies", format!("{serving} of {wanted} serving")));
+        pairs.push((
+            "Zones",
+            format!(
+                "{} of {} up, {} more can fail",
+                redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated
+            ),
+        ));
+    }
+    if health.partitions > 0 {
+        pairs.push(("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)));
+        pairs.push((
             "Partitions",
             format!(
                 "{} in all, {} with a quorum, {} with every copy",
                 health.partitions, health.partitions_quorum, health.partitions_all_ok
             ),
-        ),
-        ("Layout version", status.layout_version.to_string()),
-    ];
+        ));
+    }
+    pairs.extend(health.stored.map(|stored| {
+        (
+            "Stored",
+            format!(
+                "{} (objects: {}, buckets: {})",
+                human_size(stored.bytes),
+                stored.objects,
+                stored.buckets
+            ),
+        )
+    }));
+    pairs.extend(health.capacity.as_ref().map(|capacity| {
+        let about = if capacity.estimated { "about " } else { "" };
+        let (free, total) = (human_size(capacity.free_bytes), human_size(capacity.total_bytes));
+        ("Usable space", format!("{about}{free} free of {total}, limited by {}", capacity.limited_by))
+    }));
+    pairs.push(("Layout version", status.layout_version.to_string()));
     pairs.extend(one_line(history).map(|line| ("Layout change", line)));
     text += &fields(&pairs);
     if !health.problems.is_empty() {
-        text += "\nWhat is wrong:\n";
-        text += &problems(health);
+        text += "\nProblems:\n";
     }
+    text += &problems(health);
     if status.layout_version == 0 {
-        let hint = "No layout is applied: give each node a role with `hayloft layout assign`, then `hayloft layout apply`.";
+        let hint =
+            "Next, give each node a role with `hayloft layout assign`, then run `hayloft layout apply`.";
         let _ = writeln!(text, "\n{hint}");
     }
     text
 }
 
-/// What is wrong, and what to do about it.
+/// The status in a word, and what it means.
+pub(super) fn verdict(health: &ClusterHealth) -> String {
+    let word = match health.status {
+        HealthStatus::Healthy => "healthy",
+        HealthStatus::Degraded => "degraded",
+        HealthStatus::Unavailable if health.partitions == 0 => "not set up",
+        HealthStatus::Unavailable => "UNAVAILABLE",
+    };
+    // Gateways before 0.3 send no summary.
+    if health.summary.is_empty() { word.to_owned() } else { format!("{word}. {}", health.summary) }
+}
+
+/// What is wrong and what to do about it, then the warnings.
 pub(super) fn problems(health: &ClusterHealth) -> String {
     let mut text = String::new();
     for (i, problem) in health.problems.iter().enumerate() {
@@ -101,7 +145,7 @@ pub(super) fn problems(health: &ClusterHealth) -> String {
             let _ = writeln!(text, "  {}", shown(advice));
         }
     }
-    text
+    text + &show_warnings(&health.warnings)
 }
 
 fn disks(nodes: &[Node]) -> String {
@@ -114,7 +158,7 @@ fn disks(nodes: &[Node]) -> String {
                 disk.path.clone(),
                 format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)),
                 human_size(disk.total),
-                disk.trouble.clone().map_or("good".into(), |trouble| format!("SET ASIDE: {trouble}")),
+                disk.trouble.clone().unwrap_or("good".into()),
             ]);
         }
     }
@@ -160,7 +204,7 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("Health:         degraded"), "{text}");
-        assert!(text.contains("What is wrong:\n- Storage node home1: disk /data is set aside"), "{text}");
+        assert!(text.contains("Problems:\n- Storage node home1: disk /data is set aside"), "{text}");
         assert!(text.contains("Layout change:  moving from version 0 to 1: every copy is made"), "{text}");
         assert!(text.contains("256 in all, 256 with a quorum, 3 with every copy"), "{text}");
     }

@@ -1,23 +1,21 @@
-//! The nodes, as they say of themselves.
+//! The list of nodes: showing it, and removing a node from it.
 
+use super::health::{Facts, NodeFacts, assess};
 use super::{Admin, AdminError};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
-use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, Node, NodeRole};
+use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
 use hayloft_proto::body::Body;
 use hayloft_proto::message::membership::{DiskStatus, NodeStatus, ReadStatus};
-use std::collections::BTreeSet;
+use http::StatusCode;
 use std::time::Duration;
 
 /// For a node's own account of itself.
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
+/// The first release whose nodes keep and spread the list of forgotten nodes.
+const FORGET_SINCE: (u32, u32) = (0, 3);
 
 impl Admin {
-    /// Nodes known or with a role, in order.
-    pub(super) fn all_nodes(&self, layout: &ActiveLayout) -> BTreeSet<NodeId> {
-        layout.storage_nodes().into_iter().chain(self.membership.peers().into_iter().map(|p| p.id)).collect()
-    }
-
     pub(super) async fn ask_status(&self, node: NodeId) -> Option<NodeStatus> {
         let cluster = self.membership.cluster();
         let answer = cluster.call(node, &ReadStatus {}, Body::empty(), STATUS_DEADLINE).await;
@@ -27,12 +25,59 @@ impl Admin {
     pub(super) async fn cluster_status(&self) -> Result<ClusterStatus, AdminError> {
         // Whoever asks wants to know how it is now; if nobody answers, what is known is still worth showing.
         self.membership.round().await;
-        let layout = self.membership.cluster().layout();
-        let ids = self.all_nodes(&layout);
-        let statuses = futures::future::join_all(ids.iter().map(|id| self.ask_status(*id))).await;
-        let nodes =
-            ids.into_iter().zip(statuses).map(|(id, status)| self.node(&layout, id, status)).collect();
-        Ok(ClusterStatus { layout_version: layout.current.version, nodes })
+        self.monitor.poll_nodes().await;
+        let Facts { layout, nodes, .. } = self.monitor.facts();
+        let shown = |(id, node): (NodeId, NodeFacts)| {
+            self.node(&layout, id, node.current().map(|report| report.status.clone()))
+        };
+        Ok(ClusterStatus {
+            layout_version: layout.current.version,
+            nodes: nodes.into_iter().map(shown).collect(),
+        })
+    }
+
+    /// Removes a node that is gone from every member's list of nodes.
+    pub(super) async fn forget_node(
+        &self,
+        request: ForgetClusterNode,
+    ) -> Result<ForgetClusterNode, AdminError> {
+        let (id, (layout, staged)) = (request.id, self.layout.current().await?);
+        let name = self.name_of(id);
+        let refuse = |why: &str| {
+            let text = format!("node {name} cannot be forgotten: {why}");
+            Err(AdminError::new(StatusCode::CONFLICT, "NodeInUse", text))
+        };
+        if layout.newest().roles.contains_key(&id) {
+            return refuse("it has a role; run `hayloft layout remove` or `hayloft node replace` first");
+        }
+        if layout.has_role(id) {
+            return refuse("it is still being removed from the layout; run `hayloft layout wait` first");
+        }
+        if staged.roles().any(|(node, role)| node == id && role.is_some()) {
+            return refuse(
+                "a role is staged for it; run `hayloft layout remove` or `hayloft layout revert` first",
+            );
+        }
+        self.monitor.poll_nodes().await;
+        match assess(&self.monitor.facts()).nodes.iter().find(|node| node.id == id).map(|node| node.state) {
+            None => return Err(AdminError::not_found("NoSuchNode", format!("node {name} is not known"))),
+            Some(NodeState::Down) => {}
+            Some(_) => return refuse("it is up and would announce itself again; stop it first"),
+        }
+        if let Some((old, version)) = self.membership.cluster().older_than(FORGET_SINCE) {
+            let old = self.name_of(old);
+            let text = format!(
+                "forgetting a node needs release 0.3 on every node, but {old} runs {version}; upgrade it first"
+            );
+            return Err(AdminError::new(StatusCode::NOT_IMPLEMENTED, "NotImplemented", text));
+        }
+        self.membership.forget(id);
+        if !self.membership.round().await {
+            return Err(AdminError::unavailable(
+                "no storage node answered; this gateway tells them when they return",
+            ));
+        }
+        Ok(request)
     }
 
     pub(super) fn node(&self, layout: &ActiveLayout, id: NodeId, status: Option<NodeStatus>) -> Node {
@@ -40,7 +85,7 @@ impl Admin {
         let info = self.membership.peers().into_iter().find(|info| info.id == id);
         let last_heard = cluster.pool().peer_stats(id).last_heard;
         let disks = status.as_ref().map(|s| DiskSpace {
-            available: s.disks.iter().map(|d| d.available).sum(),
+            available: s.disks.iter().filter(|d| d.healthy).map(|d| d.available).sum(),
             total: s.disks.iter().map(|d| d.total).sum(),
         });
         Node {

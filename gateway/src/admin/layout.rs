@@ -1,6 +1,7 @@
 //! The layout: look, stage, preview, apply, unblock. What is shown is the newest version, queued or not.
 
 use super::cluster::node_role;
+use super::health::layout_warnings;
 use super::{Admin, AdminError};
 use crate::layout::{Applied, ApplyError, LayoutManager};
 use hayloft_common::config::size::human_size;
@@ -16,13 +17,11 @@ use std::time::Duration;
 
 /// Longest time to count what is stored, for an estimate.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
-/// Buckets counted at once.
-const COUNTED_AT_ONCE: usize = 16;
 
 impl Admin {
     pub(super) async fn cluster_layout(&self) -> Result<ClusterLayout, AdminError> {
         let (layout, staged) = self.layout.current().await?;
-        Ok(shown(layout.newest(), &staged))
+        Ok(self.described(layout.newest(), &staged))
     }
 
     pub(super) async fn update_layout(
@@ -50,7 +49,7 @@ impl Admin {
                 }
             })
             .await?;
-        Ok(shown(layout.newest(), &staged))
+        Ok(self.described(layout.newest(), &staged))
     }
 
     pub(super) async fn preview_layout(&self) -> Result<LayoutPreview, AdminError> {
@@ -58,7 +57,7 @@ impl Admin {
         match LayoutManager::plan(&layout, &staged) {
             Ok(plan) => Ok(LayoutPreview::Possible {
                 message: self.explain(layout.newest(), &plan.layout, &plan.explanation).await,
-                new_layout: Box::new(shown(&plan.layout, &StagedChanges::default())),
+                new_layout: Box::new(self.described(&plan.layout, &StagedChanges::default())),
                 statistics: Some(Box::new(plan.explanation.statistics)),
             }),
             Err(error) => Ok(LayoutPreview::Impossible { error: error.to_string() }),
@@ -77,7 +76,7 @@ impl Admin {
         };
         Ok(AppliedLayout {
             message: self.explain(&previous, &layout, &explanation).await,
-            layout: shown(&layout, &self.membership.staged()),
+            layout: self.described(&layout, &self.membership.staged()),
             state,
             statistics: Some(explanation.statistics),
         })
@@ -85,7 +84,7 @@ impl Admin {
 
     pub(super) async fn revert_layout(&self) -> Result<ClusterLayout, AdminError> {
         let (layout, staged) = self.layout.stage(StagedChanges::clear).await?;
-        Ok(shown(layout.newest(), &staged))
+        Ok(self.described(layout.newest(), &staged))
     }
 
     pub(super) async fn skip_dead_nodes(
@@ -128,17 +127,18 @@ impl Admin {
     /// What all objects and unfinished uploads take, each counted once, as clients count it. None if it can't be told
     /// soon: it is for an estimate only.
     async fn stored_bytes(&self) -> Option<u64> {
-        let count = async {
-            let mut sum = 0_u64;
-            for buckets in self.gateway.control.list_buckets().await.ok()?.chunks(COUNTED_AT_ONCE) {
-                let counters = buckets.iter().map(|row| self.gateway.control.counters(row));
-                for counters in futures::future::try_join_all(counters).await.ok()? {
-                    sum = sum.saturating_add(counters.bytes).saturating_add(counters.part_bytes);
-                }
-            }
-            Some(sum)
-        };
-        tokio::time::timeout(COUNT_DEADLINE, count).await.ok().flatten()
+        let stored = tokio::time::timeout(COUNT_DEADLINE, self.monitor.count()).await.ok()?.ok()?;
+        Some(stored.bytes.saturating_add(stored.upload_bytes))
+    }
+
+    /// A layout with staged changes, with host names and warnings.
+    fn described(&self, layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
+        let facts = self.monitor.facts();
+        let ids = layout.roles.keys().copied().chain(staged.roles().map(|(id, _)| id));
+        let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.hostname.clone()?))).collect();
+        let copies = staged.parameters_for(layout).replication_factor;
+        let warnings = layout_warnings(&facts, &staged.apply_to(layout), copies);
+        ClusterLayout { hostnames, warnings, ..shown(layout, staged) }
     }
 }
 
@@ -245,6 +245,8 @@ fn shown(layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
             })
             .collect(),
         staged_parameters: staged.parameters().map(|p| parameters(p, layout.bits)),
+        hostnames: BTreeMap::new(),
+        warnings: Vec::new(),
     }
 }
 

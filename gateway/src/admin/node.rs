@@ -1,11 +1,12 @@
 //! Nodes one by one, and all of them added up.
 
+use super::health::{assess, usable_metadata};
 use super::operate::Named;
 use super::{Admin, AdminError, Call};
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::PerNode;
+use hayloft_proto::admin::{PerNode, StoredData};
 use hayloft_proto::body::Body;
 use hayloft_proto::message::operate::ListBlockErrors;
 use serde_json::{Value, json};
@@ -90,42 +91,25 @@ impl Admin {
     }
 
     pub(super) async fn cluster_statistics(&self) -> Result<Value, AdminError> {
-        let buckets = self.gateway.control.list_buckets().await?;
-        let counts = join_all(buckets.iter().map(|row| self.gateway.control.counters(row))).await;
-        let (mut objects, mut bytes) = (0, 0);
-        for count in counts {
-            let count = count?;
-            objects += count.objects;
-            bytes += count.bytes;
-        }
-        let layout = self.membership.cluster().layout();
-        let storage = layout.storage_nodes();
-        let (mut data, mut metadata, mut answered) = (Vec::new(), Vec::new(), 0);
-        for status in join_all(storage.iter().map(|node| self.ask_status(*node))).await.into_iter().flatten()
-        {
-            answered += 1;
-            data.push(status.disks.iter().map(|disk| disk.available).sum::<u64>());
-            metadata.push(status.metadata.0);
-        }
-        // As much as the node with the least room takes of its part.
-        let copies = layout.current.parameters.replication_factor.max(1) as u64;
-        let usable = |free: &[u64]| free.iter().min().map_or(0, |least| least * free.len() as u64 / copies);
-        let (data, metadata) = (usable(&data), usable(&metadata));
+        let (stored, ()) = futures::future::join(self.monitor.count(), self.monitor.poll_nodes()).await;
+        let StoredData { buckets, objects, bytes, .. } = stored?;
+        let facts = self.monitor.facts();
+        let capacity = assess(&facts).capacity;
+        let (data, metadata) = (capacity.as_ref().map_or(0, |c| c.free_bytes), usable_metadata(&facts));
         let freeform = format!(
-            "{} buckets, {objects} objects, {}\n{} free for data, {} for metadata",
-            buckets.len(),
+            "{buckets} buckets, {objects} objects, {}\n{} free for data, {} for metadata",
             human_size(bytes),
             human_size(data),
             human_size(metadata)
         );
         Ok(json!({
             "freeform": freeform,
-            "bucketCount": buckets.len(),
+            "bucketCount": buckets,
             "totalObjectCount": objects,
             "totalObjectBytes": bytes,
             "dataAvail": data,
             "metadataAvail": metadata,
-            "incompleteAvailInfo": answered < storage.len(),
+            "incompleteAvailInfo": capacity.is_some_and(|capacity| capacity.estimated),
         }))
     }
 

@@ -13,6 +13,7 @@ use hayloft_common::layout::{
 };
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::telemetry::metric::Metrics;
+use hayloft_gateway::admin::health::Monitor;
 use hayloft_gateway::admin::{Access, Admin, Domains};
 use hayloft_gateway::daemon::{self, Core, Parts};
 use hayloft_gateway::http::server::{Handler as HttpHandler, RequestInfo, Slot};
@@ -211,7 +212,7 @@ pub(crate) fn admin(core: &Core) -> Admin {
         access: ArcSwap::from_pointee(Access { admin_token: Some(Secret::new(TOKEN)), ..Access::default() }),
         tls: None,
         domains: Domains::default(),
-        seen: Mutex::default(),
+        monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), None),
     }
 }
 

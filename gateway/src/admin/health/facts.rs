@@ -1,0 +1,124 @@
+//! What a gateway knows about the cluster at one moment, and what follows from it for each node.
+
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase};
+use hayloft_proto::admin::{FailedLink, NodeState, StoredData};
+use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A node with this many blocks to fetch is not a complete copy. A few are normal: writes do not wait for the slowest node.
+const BLOCK_BACKLOG: u64 = 1000;
+
+/// The input of the health model.
+#[derive(Clone, Debug)]
+pub struct Facts {
+    pub layout: Arc<ActiveLayout>,
+    pub mode: ConsistencyMode,
+    /// Every node that is known or has a role in a live layout.
+    pub nodes: BTreeMap<NodeId, NodeFacts>,
+    /// Seconds until this gateway's TLS certificate expires; negative once it has.
+    pub certificate_secs_left: Option<i64>,
+    pub stored: Option<StoredData>,
+}
+
+/// What a gateway knows about one storage node.
+#[derive(Clone, Debug, Default)]
+pub struct NodeFacts {
+    pub hostname: Option<String>,
+    pub address: Option<String>,
+    /// Whether the gateway has a connection to it.
+    pub connected: bool,
+    /// Why the gateway's last attempt to connect failed.
+    pub dial_error: Option<String>,
+    /// Whether it answered the last request for its report.
+    pub answered: bool,
+    /// Its last report, however old.
+    pub report: Option<Arc<NodeReport>>,
+    pub clock_ahead_ms: i64,
+}
+
+impl NodeFacts {
+    /// Its report, if that describes the present.
+    pub fn current(&self) -> Option<&NodeReport> {
+        self.report.as_deref().filter(|_| self.connected && self.answered)
+    }
+}
+
+/// The data disks of a node that take writes.
+pub(super) fn writable_disks(report: &NodeReport) -> impl Iterator<Item = &DiskStatus> {
+    report.status.disks.iter().filter(|disk| disk.healthy)
+}
+
+/// Whether a node can store both rows and blocks.
+pub(super) fn is_writable(report: &NodeReport) -> bool {
+    report.metadata_writable && writable_disks(report).next().is_some()
+}
+
+impl Facts {
+    /// A node's name in messages.
+    pub(super) fn name(&self, id: NodeId) -> String {
+        let hostname = self.nodes.get(&id).and_then(|node| node.hostname.as_ref());
+        hostname.map_or(id.short(), |hostname| format!("{hostname} ({})", id.short()))
+    }
+
+    /// Whether a node has a role in a live layout.
+    pub(super) fn is_member(&self, id: NodeId) -> bool {
+        self.zone(id).is_some()
+    }
+
+    pub(super) fn zone(&self, id: NodeId) -> Option<&str> {
+        self.layout.current.zone_of(id).or_else(|| self.layout.old.as_ref()?.zone_of(id))
+    }
+
+    /// What the nodes that answer say about their connections to `id`.
+    pub(super) fn links_to(&self, id: NodeId) -> impl Iterator<Item = (NodeId, &PeerLink)> {
+        self.nodes.iter().filter_map(move |(from, node)| {
+            Some((*from, node.current()?.peers.iter().find(|link| link.id == id)?))
+        })
+    }
+
+    /// The failed connections to `id`. A node without a role is no witness: its own network may be at fault.
+    pub(super) fn failed_links_to(&self, id: NodeId) -> Vec<FailedLink> {
+        let Some(node) = self.nodes.get(&id) else { return Vec::new() };
+        let failed = |from, error: &String, one_way| FailedLink {
+            from,
+            to: id,
+            address: node.address.clone(),
+            error: error.clone(),
+            one_way,
+        };
+        let own = node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
+        let witnesses = self.links_to(id).filter(|(from, _)| self.layout.is_empty() || self.is_member(*from));
+        let theirs = witnesses.filter_map(|(from, link)| {
+            Some(failed(Some(from), link.dial_error.as_ref()?, link.inbound_only))
+        });
+        own.chain(theirs).collect()
+    }
+
+    /// Whether a node lacks rows or blocks of the layout that reads go to, in any of its partitions.
+    pub(super) fn is_behind(&self, id: NodeId, report: &NodeReport) -> bool {
+        let read = self.layout.read_layout();
+        // A new node is expected to fetch blocks during a change of layout.
+        let to_fetch = report.status.to_fetch.filter(|_| self.layout.phase == Phase::Stable);
+        let has_bad_disk = report.status.disks.iter().any(|disk| !disk.healthy);
+        let lacks_blocks = to_fetch.is_some_and(|left| has_bad_disk || left.blocks >= BLOCK_BACKLOG);
+        read.roles.contains_key(&id) && (report.synced < read.version || lacks_blocks)
+    }
+
+    pub(super) fn state(&self, id: NodeId) -> NodeState {
+        let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
+            let is_heard = self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
+            return if is_heard { NodeState::Unreachable } else { NodeState::Down };
+        };
+        match node.current() {
+            None => NodeState::Unresponsive,
+            Some(_) if !self.failed_links_to(id).is_empty() => NodeState::Unreachable,
+            Some(report) if !is_writable(report) => NodeState::ReadOnly,
+            Some(report) if self.is_behind(id, report) || !report.not_serving.is_empty() => {
+                NodeState::Refilling
+            }
+            Some(_) => NodeState::Up,
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The health model as Prometheus gauges.
+
+use hayloft_common::telemetry::metric::ClusterMetrics;
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeState};
+
+fn gauge(value: impl TryInto<i64>) -> i64 {
+    value.try_into().unwrap_or(i64::MAX)
+}
+
+/// Sets the gauges that follow from `health`.
+pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
+    gauges.healthy.set(i64::from(health.status == HealthStatus::Healthy));
+    gauges.available.set(i64::from(health.status != HealthStatus::Unavailable));
+    gauges.connected_nodes.set(gauge(health.connected_nodes));
+    gauges.known_nodes.set(gauge(health.known_nodes));
+    gauges.storage_nodes.set(gauge(health.storage_nodes));
+    gauges.storage_nodes_ok.set(gauge(health.storage_nodes_up));
+    gauges.partitions.set(gauge(health.partitions));
+    gauges.partitions_quorum.set(gauge(health.partitions_quorum));
+    gauges.partitions_all_ok.set(gauge(health.partitions_all_ok));
+    let refilling = health.nodes.iter().filter(|node| node.state == NodeState::Refilling);
+    gauges.refilling_nodes.set(gauge(refilling.count()));
+    gauges.failed_links.set(gauge(health.failed_links.len()));
+    if let Some(redundancy) = health.redundancy {
+        gauges.copies.set(gauge(redundancy.copies));
+        gauges.zone_failures_tolerated.set(gauge(redundancy.zone_failures_tolerated));
+    }
+    if let Some(capacity) = &health.capacity {
+        gauges.free_bytes.set(gauge(capacity.free_bytes));
+        gauges.capacity_bytes.set(gauge(capacity.total_bytes));
+    }
+    if let Some(stored) = health.stored {
+        gauges.stored_bytes.with_label_values::<&str>(&[]).set(gauge(stored.bytes));
+    }
+}

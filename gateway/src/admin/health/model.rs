@@ -1,0 +1,167 @@
+//! From facts to the verdict: quorums, copies, and how many more zones can fail.
+//!
+//! A node *serves* a partition if it answers requests for it; that decides whether the cluster is available. It is a *copy*
+//! only if it also has all of the partition, takes writes and is reached by everybody; that decides whether another
+//! node may be stopped. A node whose state is unknown serves, so that a slow report does not take a gateway out of its load
+//! balancer, but it is no copy.
+
+use super::capacity::capacity;
+use super::facts::{Facts, is_writable};
+use super::problems::problems;
+use super::warnings::warnings;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Partition, read_quorum, write_quorum};
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeHealth, NodeState, Redundancy};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What a connected node contributes to its partitions.
+struct Replica<'a> {
+    zone: &'a str,
+    not_serving: BTreeSet<Partition>,
+    writable: bool,
+    /// It is a copy of every partition that it serves.
+    complete: bool,
+}
+
+/// Sums and minima over all partitions.
+#[derive(Default)]
+struct Tally {
+    partitions: usize,
+    with_quorum: usize,
+    with_write_quorum: usize,
+    with_every_copy: usize,
+    fewest_copies: Option<usize>,
+    fewest_spare_zones: Option<usize>,
+}
+
+/// Computes the cluster's health.
+pub fn assess(facts: &Facts) -> ClusterHealth {
+    let states: BTreeMap<NodeId, NodeState> = facts.nodes.keys().map(|id| (*id, facts.state(*id))).collect();
+    let tally = tally(facts, &states);
+    let problems = problems(facts, &states);
+    let status = if tally.partitions == 0 || tally.with_quorum < tally.partitions {
+        HealthStatus::Unavailable
+    } else if tally.with_every_copy < tally.partitions || !problems.is_empty() {
+        HealthStatus::Degraded
+    } else {
+        HealthStatus::Healthy
+    };
+    let members = facts.layout.storage_nodes();
+    let is_up = |id: &&NodeId| facts.nodes.get(id).is_some_and(|node| node.connected);
+    let up: Vec<NodeId> = members.iter().filter(is_up).copied().collect();
+    let zones = |nodes: &[NodeId]| nodes.iter().map(|id| facts.zone(*id)).collect::<BTreeSet<_>>().len();
+    let redundancy = tally.fewest_copies.map(|copies| Redundancy {
+        replication_factor: facts.layout.read_layout().parameters.replication_factor,
+        copies,
+        zones: zones(&members),
+        zones_up: zones(&up),
+        zone_failures_tolerated: tally.fewest_spare_zones.unwrap_or(0),
+    });
+    ClusterHealth {
+        status,
+        known_nodes: facts.nodes.len(),
+        connected_nodes: facts.nodes.values().filter(|node| node.connected).count(),
+        storage_nodes: members.len(),
+        storage_nodes_up: up.len(),
+        storage_nodes_ok: up.len(),
+        partitions: tally.partitions,
+        partitions_quorum: tally.with_quorum,
+        partitions_all_ok: tally.with_every_copy,
+        summary: summary(&tally, redundancy),
+        advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
+        problems: problems.into_iter().map(|problem| problem.what).collect(),
+        warnings: warnings(facts, &states),
+        redundancy,
+        capacity: capacity(facts),
+        stored: facts.stored,
+        failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
+        nodes: states.into_iter().map(|(id, state)| NodeHealth { id, state }).collect(),
+    }
+}
+
+fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
+    let report = facts.nodes.get(&id).filter(|node| node.connected)?.current();
+    Some(Replica {
+        zone: facts.zone(id)?,
+        not_serving: report.iter().flat_map(|report| &report.not_serving).copied().collect(),
+        writable: report.is_none_or(is_writable),
+        complete: matches!(state, NodeState::Up | NodeState::Refilling)
+            && report.is_some_and(|report| !facts.is_behind(id, report)),
+    })
+}
+
+fn tally(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Tally {
+    let layout = &facts.layout;
+    let replicas: BTreeMap<NodeId, Replica<'_>> =
+        states.iter().filter_map(|(id, state)| Some((*id, replica(facts, *id, *state)?))).collect();
+    let partitions = if layout.is_empty() { 0 } else { layout.current.partitions() };
+    let mut tally = Tally { partitions, ..Tally::default() };
+    let lower = |fewest: &mut Option<usize>, n: usize| *fewest = Some(fewest.map_or(n, |old| old.min(n)));
+    for partition in (0..partitions).map(|p| Partition(p as u16)) {
+        let serving = |set: &[NodeId]| -> Vec<&Replica<'_>> {
+            let connected = set.iter().filter_map(|id| replicas.get(id));
+            connected.filter(|replica| !replica.not_serving.contains(&partition)).collect()
+        };
+        let (mut has_quorum, mut has_write_quorum, mut has_every_copy) = (true, true, true);
+        for set in layout.write_sets(partition).unwrap_or_default() {
+            let writes = write_quorum(facts.mode, set.len());
+            let quorum = writes.max(read_quorum(facts.mode, set.len()));
+            let serving = serving(&set);
+            let copies: Vec<&str> = serving.iter().filter(|r| r.complete).map(|r| r.zone).collect();
+            has_quorum &= serving.len() >= quorum;
+            has_write_quorum &= serving.iter().filter(|r| r.writable).count() >= writes;
+            has_every_copy &= copies.len() == set.len();
+            lower(&mut tally.fewest_spare_zones, spare_zones(&copies, quorum));
+        }
+        let read = serving(&layout.read_set(partition).unwrap_or_default());
+        lower(&mut tally.fewest_copies, read.iter().filter(|r| r.complete).count());
+        tally.with_quorum += usize::from(has_quorum);
+        tally.with_write_quorum += usize::from(has_write_quorum);
+        tally.with_every_copy += usize::from(has_every_copy);
+    }
+    tally
+}
+
+/// How many zones can fail, those with the most copies first, while `quorum` copies remain. `copies` has the zone of each.
+fn spare_zones(copies: &[&str], quorum: usize) -> usize {
+    let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
+    for zone in copies {
+        *by_zone.entry(zone).or_default() += 1;
+    }
+    let mut counts: Vec<usize> = by_zone.into_values().collect();
+    counts.sort_unstable();
+    let (mut left, mut spare) = (copies.len(), 0);
+    while let Some(count) = counts.pop().filter(|count| left - count >= quorum) {
+        left -= count;
+        spare += 1;
+    }
+    spare
+}
+
+fn summary(tally: &Tally, redundancy: Option<Redundancy>) -> String {
+    let Some(Redundancy { zones, zones_up, zone_failures_tolerated, .. }) = redundancy else {
+        return "No layout has been applied yet, so the cluster cannot store data.".to_owned();
+    };
+    let down = match zones - zones_up {
+        0 => String::new(),
+        1 if zones == 1 => "The only zone is down. ".to_owned(),
+        1 => format!("1 of {zones} zones is down. "),
+        down => format!("{down} of {zones} zones are down. "),
+    };
+    let all = tally.partitions;
+    let outlook = match zone_failures_tolerated {
+        _ if tally.with_quorum < all => {
+            format!(
+                "Requests fail for {} of {all} partitions, which have no quorum.",
+                all - tally.with_quorum
+            )
+        }
+        _ if tally.with_write_quorum < all => {
+            "All data can be read, but uploads fail: too few nodes take writes.".to_owned()
+        }
+        0 => "All data is available; a zone failure now could interrupt service.".to_owned(),
+        1 => "All data is available, and any one zone can fail.".to_owned(),
+        n => format!("All data is available, and any {n} zones can fail."),
+    };
+    down + &outlook
+}

@@ -1,0 +1,224 @@
+//! Gathers the facts for the health model: the nodes' reports, and the size of the buckets.
+
+use super::facts::{Facts, NodeFacts};
+use super::model::assess;
+use crate::domain::{DomainError, Gateway};
+use crate::http::tls::Tls;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Partition;
+use hayloft_proto::admin::{ClusterHealth, StoredData};
+use hayloft_proto::body::Body;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::membership::Membership;
+use hayloft_proto::message::membership::{NodeReport, NodeStatus, ReadReport, ReadStatus};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// For a node's report.
+const REPORT_DEADLINE: Duration = Duration::from_secs(3);
+/// How long a verdict is reused: `/health` needs no token, and there may be many partitions.
+const VERDICT_LIFETIME: Duration = Duration::from_secs(1);
+/// Buckets counted at once.
+const COUNTED_AT_ONCE: usize = 16;
+/// After counting the buckets, the monitor pauses this many times as long as the count took.
+const COUNT_PAUSE_FACTOR: u32 = 50;
+/// Scrapes come often and never stop, so they reuse a count for this long.
+const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
+/// How long a request waits for a new count before it shows the previous one.
+const COUNT_WAIT: Duration = Duration::from_secs(1);
+
+/// See the module's head.
+pub struct Monitor {
+    membership: Arc<Membership>,
+    gateway: Arc<Gateway>,
+    tls: Option<Arc<Tls>>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    polls: BTreeMap<NodeId, Poll>,
+    verdict: Option<(Duration, ClusterHealth)>,
+    stored: Option<StoredData>,
+    /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
+    next_count: Duration,
+    counted_at: Option<Duration>,
+}
+
+/// The latest request to a node.
+#[derive(Default)]
+struct Poll {
+    asked_at: Duration,
+    answered: bool,
+    report: Option<Arc<NodeReport>>,
+}
+
+impl Monitor {
+    pub fn new(membership: Arc<Membership>, gateway: Arc<Gateway>, tls: Option<Arc<Tls>>) -> Arc<Self> {
+        Arc::new(Self { membership, gateway, tls, state: Mutex::default() })
+    }
+
+    /// The health by the latest reports. It waits for no node.
+    pub fn health(&self) -> ClusterHealth {
+        let now = self.now();
+        if let Some((at, health)) = &self.state.lock().verdict
+            && now.saturating_sub(*at) < VERDICT_LIFETIME
+        {
+            return health.clone();
+        }
+        let health = assess(&self.facts());
+        self.state.lock().verdict = Some((now, health.clone()));
+        health
+    }
+
+    /// The health by reports that are requested now: an operator stops the next node on its word.
+    pub async fn current_health(self: &Arc<Self>) -> ClusterHealth {
+        // A count that is late or not due leaves the previous one in place.
+        let counted = tokio::time::timeout(COUNT_WAIT, self.start_count());
+        let _ = futures::future::join(self.poll_nodes(), counted).await;
+        assess(&self.facts())
+    }
+
+    /// Asks every node for its report.
+    pub async fn poll_nodes(&self) {
+        let asked_at = self.now();
+        let poll = |id: NodeId| async move {
+            let report = self.ask(id).await.ok();
+            let mut state = self.state.lock();
+            state.verdict = None;
+            let last = state.polls.entry(id).or_default();
+            // Polls overlap, and an earlier one may end later.
+            if last.asked_at <= asked_at {
+                (last.asked_at, last.answered) = (asked_at, report.is_some());
+                last.report = report.map(Arc::new).or(last.report.take());
+            }
+        };
+        futures::future::join_all(self.node_ids().into_iter().map(poll)).await;
+    }
+
+    /// What is known now.
+    pub fn facts(&self) -> Facts {
+        let (cluster, clocks) = (self.membership.cluster(), self.membership.clocks());
+        let (ids, peers) = (self.node_ids(), self.membership.peers());
+        let now_ms = cluster.env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms());
+        let expires = self.tls.as_ref().and_then(|tls| tls.ends_secs());
+        let state = self.state.lock();
+        let node = |id: NodeId| {
+            let (info, poll) = (peers.iter().find(|info| info.id == id), state.polls.get(&id));
+            let facts = NodeFacts {
+                hostname: info.map(|info| info.hostname.clone()),
+                address: info.and_then(|info| info.addresses.first().cloned()),
+                connected: cluster.pool().peer_stats(id).connected,
+                dial_error: cluster.pool().dial_error(id),
+                answered: poll.is_some_and(|poll| poll.answered),
+                report: poll.and_then(|poll| poll.report.clone()),
+                clock_ahead_ms: clocks.get(&id).copied().unwrap_or(0),
+            };
+            (id, facts)
+        };
+        Facts {
+            layout: cluster.layout(),
+            mode: cluster.consistency_mode(),
+            nodes: ids.into_iter().map(node).collect(),
+            certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
+            stored: state.stored,
+        }
+    }
+
+    /// Keeps the count fresh enough for the next scrape.
+    pub fn count_for_metrics(self: &Arc<Self>) {
+        let counted_at = self.state.lock().counted_at;
+        if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= SCRAPED_COUNT_LIFETIME) {
+            self.start_count();
+        }
+    }
+
+    /// Counts the buckets in the background, if that is due. The receiver resolves when there is nothing to wait for.
+    ///
+    /// Only requests for the figure call this, so that the disks of a cluster that nobody watches can sleep.
+    fn start_count(self: &Arc<Self>) -> oneshot::Receiver<()> {
+        let (done, counted) = oneshot::channel();
+        let (cluster, began) = (self.membership.cluster(), self.now());
+        let mut state = self.state.lock();
+        if began < state.next_count || cluster.layout().is_empty() {
+            return counted;
+        }
+        state.next_count = Duration::MAX;
+        drop(state);
+        let this = self.clone();
+        cluster.env().spawn("count the buckets", async move {
+            let result = this.count().await;
+            let pause = match result {
+                Ok(_) => this.now().saturating_sub(began) * COUNT_PAUSE_FACTOR,
+                Err(error) => {
+                    tracing::debug!(%error, "the buckets could not be counted");
+                    Duration::ZERO
+                }
+            };
+            this.state.lock().next_count = this.now() + pause;
+            // The caller may have stopped waiting.
+            let _ = done.send(());
+        });
+        counted
+    }
+
+    /// Counts what the buckets hold now.
+    pub async fn count(&self) -> Result<StoredData, DomainError> {
+        let buckets = self.gateway.control.list_buckets().await?;
+        let mut stored = StoredData { buckets: buckets.len(), ..StoredData::default() };
+        for some in buckets.chunks(COUNTED_AT_ONCE) {
+            let counters = some.iter().map(|row| self.gateway.control.counters(row));
+            for counters in futures::future::try_join_all(counters).await? {
+                stored.objects = stored.objects.saturating_add(counters.objects);
+                stored.bytes = stored.bytes.saturating_add(counters.bytes);
+                stored.upload_bytes = stored.upload_bytes.saturating_add(counters.part_bytes);
+            }
+        }
+        let mut state = self.state.lock();
+        (state.stored, state.counted_at, state.verdict) = (Some(stored), Some(self.now()), None);
+        Ok(stored)
+    }
+
+    fn now(&self) -> Duration {
+        self.membership.cluster().env().now()
+    }
+
+    fn node_ids(&self) -> BTreeSet<NodeId> {
+        let known = self.membership.peers().into_iter().map(|peer| peer.id);
+        known.chain(self.membership.cluster().layout().storage_nodes()).collect()
+    }
+
+    async fn ask(&self, id: NodeId) -> Result<NodeReport, RpcError> {
+        let cluster = self.membership.cluster();
+        match cluster.call(id, &ReadReport {}, Body::empty(), REPORT_DEADLINE).await {
+            Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => {
+                let (status, _) = cluster.call(id, &ReadStatus {}, Body::empty(), REPORT_DEADLINE).await?;
+                Ok(self.report_of_old_node(id, status))
+            }
+            answer => answer.map(|(report, _)| report),
+        }
+    }
+
+    /// A node before 0.3 tells only by gossip how complete it is, and not which partitions it refuses. One that has lost its
+    /// metadata is taken to refuse all of them until it has pulled the last one's rows.
+    fn report_of_old_node(&self, id: NodeId, status: NodeStatus) -> NodeReport {
+        let progress = self.membership.progress().get(&id).copied().unwrap_or_default();
+        let not_serving: Vec<Partition> = if progress.synced == 0 && progress.partitions_left > 0 {
+            self.membership.cluster().layout().read_layout().partitions_of(id)
+        } else {
+            Vec::new()
+        };
+        let synced = progress.synced;
+        NodeReport {
+            status,
+            synced,
+            not_serving,
+            metadata_writable: true,
+            used_bytes: None,
+            peers: Vec::new(),
+        }
+    }
+}

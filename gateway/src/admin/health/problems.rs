@@ -1,0 +1,178 @@
+//! What is wrong, the worst first, and what to do about it.
+//!
+//! The event log identifies a problem by its text without the figures, across gateways. So whatever varies between
+//! gateways or over time, such as a dial error, belongs in the advice.
+
+use super::facts::{Facts, is_writable};
+use hayloft_common::config::size::human_size;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::NodeState;
+use hayloft_proto::message::membership::NodeReport;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Signatures are refused at three times this offset.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
+/// A certificate that expires this soon should have been renewed.
+const RENEW_CERTIFICATE: Duration = Duration::from_hours(14 * 24);
+/// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
+const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
+
+const FREE_SPACE: &str = "Delete data, add a disk or a node, or reduce this node's capacity in the layout.";
+
+pub(super) struct Problem {
+    pub(super) what: String,
+    pub(super) advice: String,
+}
+
+fn problem(what: String, advice: impl Into<String>) -> Problem {
+    Problem { what, advice: advice.into() }
+}
+
+pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
+    let members = || states.iter().filter(|(id, _)| facts.is_member(**id));
+    let mut all: Vec<Problem> = members().filter_map(|(id, state)| connection(facts, *id, *state)).collect();
+    let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
+    all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
+    all.extend(reports().flat_map(|(id, report)| disks(&facts.name(id), report)));
+    all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
+    all.extend(facts.certificate_secs_left.and_then(certificate));
+    all
+}
+
+/// Why a node is not in touch with everybody.
+pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<Problem> {
+    let (name, links) = (facts.name(id), facts.failed_links_to(id));
+    let address = facts.nodes.get(&id)?.address.as_deref().unwrap_or("an unknown address");
+    let (what, advice) = match state {
+        NodeState::Down if !facts.layout.newest().roles.contains_key(&id) => (
+            format!("Storage node {name} is down."),
+            "It is already being removed from the layout; `hayloft layout history` shows the progress.",
+        ),
+        NodeState::Down => (
+            format!("Storage node {name} is down."),
+            "Check that the machine and its network are up; the node catches up by itself when it returns. If it is \
+             gone for good, run `hayloft node replace`.",
+        ),
+        NodeState::Unreachable if facts.links_to(id).any(|(_, link)| link.inbound_only) => (
+            format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
+            "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, use a VPN.",
+        ),
+        NodeState::Unreachable => {
+            let callers = links.iter().map(|link| link.from.map_or("a gateway".into(), |id| facts.name(id)));
+            let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
+            (
+                format!("Storage node {name} is up, but {callers} cannot reach it at {address}."),
+                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr.",
+            )
+        }
+        NodeState::Unresponsive => (
+            format!("Storage node {name} is connected, but has not reported its state."),
+            "If this lasts, check its load, its disks and its log.",
+        ),
+        NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
+    };
+    let cause = links.first().map(|link| format!(" Last dial error ({address}): {}.", link.error));
+    Some(problem(what, advice.to_owned() + &cause.unwrap_or_default()))
+}
+
+fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    let left = match (report.not_serving.len(), report.status.to_fetch) {
+        _ if !facts.is_member(id) => return None,
+        // Without a disk that takes writes, nothing is being refilled; the disk is the problem.
+        (0, _) if !facts.is_behind(id, report) || !is_writable(report) => return None,
+        (0, None) => "It is comparing its data with the other nodes.".to_owned(),
+        (0, Some(left)) => format!("Blocks left to fetch: {}.", left.blocks),
+        (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
+    };
+    Some(problem(
+        format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
+        format!("Do not stop another node until this is over. {left}"),
+    ))
+}
+
+fn disks(name: &str, report: &NodeReport) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for disk in &report.status.disks {
+        let subject = format!("Disk {} on {name}", disk.path);
+        if disk.healthy {
+            let low = low_space(disk.available, disk.total);
+            found.extend(low.map(|low| problem(format!("{subject} {low}."), FREE_SPACE)));
+        } else if disk.health.starts_with("full") {
+            found.push(problem(format!("{subject} is full."), FREE_SPACE));
+        } else {
+            found.push(problem(
+                format!("{subject} takes no writes ({}).", disk.health),
+                "Check that it is mounted and working, or replace it, then restart the node. Lost blocks are \
+                 fetched from the other copies.",
+            ));
+        }
+    }
+    let subject = format!("The metadata disk on {name}");
+    if let Some(low) = low_space(report.status.metadata.0, report.status.metadata.1) {
+        found.push(problem(
+            format!("{subject} {low}."),
+            "Free space on it: the node cannot write without it.",
+        ));
+    } else if !report.metadata_writable {
+        found.push(problem(
+            format!("{subject} takes no writes."),
+            "See the node's log, check the disk, then restart the node.",
+        ));
+    }
+    found
+}
+
+/// Says so if a disk is full or nearly full. A total of 0 is an unknown size.
+fn low_space(available: u64, total: u64) -> Option<String> {
+    match available {
+        _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
+        0 => Some("is full".to_owned()),
+        left => Some(format!("is nearly full: {} of {} left", human_size(left), human_size(total))),
+    }
+}
+
+fn clock(name: &str, ahead_ms: i64) -> Option<Problem> {
+    let offset = Duration::from_millis(ahead_ms.unsigned_abs());
+    let side = if ahead_ms > 0 { "ahead" } else { "behind" };
+    (offset > MAX_CLOCK_OFFSET).then(|| {
+        let what = format!("Storage node {name}: its clock is {} {side}.", span(offset));
+        problem(what, "Run a time service on it, such as systemd-timesyncd or chrony.")
+    })
+}
+
+fn certificate(secs_left: i64) -> Option<Problem> {
+    let what = match u64::try_from(secs_left).map(Duration::from_secs) {
+        Err(_) => "The certificate of this gateway has expired.".to_owned(),
+        Ok(left) if left < RENEW_CERTIFICATE => {
+            format!("The certificate of this gateway expires in {}.", span(left))
+        }
+        Ok(_) => return None,
+    };
+    Some(problem(what, "Renew it. The gateway reloads the files by itself."))
+}
+
+fn span(time: Duration) -> String {
+    match time.as_secs() {
+        secs if secs < 2 * 3600 => format!("{} min", secs / 60),
+        secs if secs < 2 * 86_400 => format!("{} h", secs / 3600),
+        secs if secs < 2 * 365 * 86_400 => format!("{} days", secs / 86_400),
+        secs => format!("{} years", secs / (365 * 86_400)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_space_is_judged_by_its_share_and_by_its_size() {
+        let gib = 1 << 30;
+        assert_eq!(low_space(0, 0), None, "not known");
+        assert_eq!(low_space(0, gib), Some("is full".to_owned()));
+        assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
+        assert_eq!(low_space(gib / 10, gib), None);
+        assert_eq!(low_space(20 * gib, 20_000 * gib), None);
+        assert_eq!(span(Duration::from_hours(30 * 365 * 24)), "30 years");
+    }
+}

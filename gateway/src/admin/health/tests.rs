@@ -1,0 +1,272 @@
+use super::*;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{
+    ActiveLayout, ConsistencyMode, Parameters, Partition, Role, ZoneRedundancy, compute,
+};
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeState};
+use hayloft_proto::message::membership::{DiskStatus, NodeReport, NodeStatus, PeerInfo, PeerLink, ToFetch};
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const GB: u64 = 1_000_000_000;
+const BITS: u8 = 4;
+
+fn id(node: usize) -> NodeId {
+    NodeId([node as u8; 32])
+}
+
+fn disk(available: u64, healthy: bool) -> DiskStatus {
+    let health = if healthy { "healthy" } else { "failed" }.to_owned();
+    DiskStatus { path: "/data".into(), available, total: available, health, healthy }
+}
+
+fn good_node(node: usize) -> NodeFacts {
+    let (hostname, address) = (format!("n{node}"), format!("n{node}:3901"));
+    let info = PeerInfo {
+        id: id(node),
+        addresses: vec![],
+        hostname: hostname.clone(),
+        program: String::new(),
+        incarnation: 1,
+    };
+    let disks = vec![disk(100 * GB, true)];
+    let status = NodeStatus { info, epoch: 1, uptime_secs: 1, metadata: (GB, GB), disks, to_fetch: None };
+    let report = NodeReport {
+        status,
+        synced: 1,
+        not_serving: vec![],
+        metadata_writable: true,
+        used_bytes: Some(0),
+        peers: vec![],
+    };
+    NodeFacts {
+        hostname: Some(hostname),
+        address: Some(address),
+        connected: true,
+        answered: true,
+        report: Some(Arc::new(report)),
+        ..NodeFacts::default()
+    }
+}
+
+/// Applies a layout in which each of the nodes offers 100 GB in its zone.
+fn apply(before: &ActiveLayout, zones: impl Iterator<Item = (usize, u8)>) -> ActiveLayout {
+    let role = |zone| Role { zone: format!("z{zone}"), capacity: 100 * GB, tags: vec![] };
+    let roles: BTreeMap<NodeId, Role> = zones.map(|(node, zone)| (id(node), role(zone))).collect();
+    before.apply(compute(Some(before.newest()), &roles, &before.current.parameters, BITS).unwrap().0).unwrap()
+}
+
+/// A cluster without a fault; node `n` is in zone `zones[n]`.
+fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
+    let parameters = Parameters { replication_factor, zone_redundancy: ZoneRedundancy::Maximum };
+    let empty = ActiveLayout::empty(parameters, BITS);
+    Facts {
+        layout: Arc::new(if zones.is_empty() {
+            empty
+        } else {
+            apply(&empty, zones.iter().copied().enumerate())
+        }),
+        mode: ConsistencyMode::Consistent,
+        nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
+        certificate_secs_left: None,
+        stored: None,
+    }
+}
+
+fn node(facts: &mut Facts, node: usize) -> &mut NodeFacts {
+    facts.nodes.get_mut(&id(node)).unwrap()
+}
+
+fn report(facts: &mut Facts, n: usize) -> &mut NodeReport {
+    Arc::make_mut(node(facts, n).report.as_mut().unwrap())
+}
+
+fn stop(facts: &mut Facts, n: usize) {
+    let node = node(facts, n);
+    (node.connected, node.dial_error) = (false, Some("connection refused".into()));
+}
+
+fn lose_metadata(facts: &mut Facts, n: usize) {
+    let not_serving = facts.layout.current.partitions_of(id(n));
+    let report = report(facts, n);
+    (report.synced, report.not_serving) = (0, not_serving);
+}
+
+/// The status, the serving copies and the zones that can fail.
+fn verdict(health: &ClusterHealth) -> (HealthStatus, usize, usize) {
+    let redundancy = health.redundancy.unwrap();
+    (health.status, redundancy.copies, redundancy.zone_failures_tolerated)
+}
+
+#[test]
+fn the_zones_that_can_fail_follow_from_copies_and_their_placement() {
+    for (zones, copies, spare) in [
+        (&[0][..], 1, 0),
+        (&[0, 1], 2, 0),
+        (&[0, 0, 0], 3, 0),
+        (&[0, 0, 1], 3, 0),
+        (&[0, 1, 2], 3, 1),
+        (&[0, 0, 1, 1, 2], 5, 1),
+        (&[0, 1, 2, 3, 4], 5, 2),
+    ] {
+        let health = assess(&cluster(zones, copies));
+        assert_eq!(verdict(&health), (HealthStatus::Healthy, copies, spare), "{zones:?}");
+        assert!(health.warnings.is_empty(), "{:?}", health.warnings);
+    }
+}
+
+#[test]
+fn a_node_that_is_being_refilled_is_no_copy_and_is_named() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    lose_metadata(&mut facts, 1);
+    let health = assess(&facts);
+    assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
+    assert!(health.problems[0].starts_with("Storage node n1 (01010101) is being refilled"));
+    stop(&mut facts, 2);
+    assert_eq!(verdict(&assess(&facts)), (HealthStatus::Unavailable, 1, 0));
+    report(&mut facts, 1).not_serving.clear();
+    assert_eq!(verdict(&assess(&facts)), (HealthStatus::Degraded, 1, 0), "it serves rows, but lacks blocks");
+}
+
+#[test]
+fn a_few_blocks_to_fetch_are_normal_and_a_backlog_is_not() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    for (blocks, status) in [(5, HealthStatus::Healthy), (50_000, HealthStatus::Degraded)] {
+        report(&mut facts, 0).status.to_fetch = Some(ToFetch { blocks, secs: None });
+        assert_eq!(assess(&facts).status, status);
+    }
+}
+
+#[test]
+fn one_way_reachability_is_described_alike_from_both_sides() {
+    let mut inside = cluster(&[0, 1, 2], 3);
+    let link =
+        PeerLink { id: id(2), connected: false, dial_error: Some("timed out".into()), inbound_only: true };
+    report(&mut inside, 0).peers.push(link);
+    let mut outside = inside.clone();
+    stop(&mut outside, 2);
+    for health in [assess(&inside), assess(&outside)] {
+        assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
+        assert_eq!(
+            health.problems,
+            ["Storage node n2 (02020202) reaches us, but we cannot reach it at n2:3901."]
+        );
+        assert!(health.advice[0].starts_with("Forward that port"));
+        assert_eq!(health.nodes[2].state, NodeState::Unreachable);
+    }
+}
+
+#[test]
+fn the_advice_for_a_dead_node_follows_its_replacement() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    stop(&mut facts, 2);
+    let advice = &assess(&facts).advice[0];
+    assert!(
+        advice.contains("node replace") && advice.ends_with("(n2:3901): connection refused."),
+        "{advice}"
+    );
+    facts.nodes.insert(id(3), good_node(3));
+    facts.layout = Arc::new(apply(&facts.layout, [(0, 0), (1, 1), (3, 2)].into_iter()));
+    let health = assess(&facts);
+    assert_eq!(health.problems.len(), 1, "the new node is expected to be empty");
+    assert!(health.advice[0].starts_with("It is already being removed"));
+    facts.layout = Arc::new(facts.layout.next_phase().unwrap().next_phase().unwrap());
+    for n in [0, 1, 3] {
+        report(&mut facts, n).synced = 2;
+    }
+    let health = assess(&facts);
+    assert_eq!(health.status, HealthStatus::Healthy);
+    assert!(health.warnings[0].contains("`hayloft node forget 02020202`"));
+}
+
+#[test]
+fn the_fullest_node_limits_the_free_space() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    report(&mut facts, 2).status.disks = vec![disk(GB, true), disk(50 * GB, false)];
+    let capacity = assess(&facts).capacity.unwrap();
+    assert_eq!((capacity.free_bytes, capacity.limited_by.as_str()), (GB, "n2 (02020202)"));
+    stop(&mut facts, 2);
+    let capacity = assess(&facts).capacity.unwrap();
+    assert_eq!((capacity.free_bytes, capacity.estimated), (GB, true), "its last report counts");
+
+    let mut facts = cluster(&[0, 0, 1, 1, 2, 2], 3);
+    assert_eq!(assess(&facts).capacity.unwrap().free_bytes, 200 * GB);
+    report(&mut facts, 0).used_bytes = Some(70 * GB);
+    assert_eq!(assess(&facts).capacity.unwrap().free_bytes, 60 * GB, "its capacity in the layout counts");
+}
+
+#[test]
+fn likely_mistakes_in_a_layout_are_warnings() {
+    let mut facts = cluster(&[0, 1, 2], 1);
+    report(&mut facts, 0).status.disks = vec![disk(2 * GB, true)];
+    let health = assess(&facts);
+    assert_eq!(verdict(&health), (HealthStatus::Healthy, 1, 0));
+    assert!(health.warnings[0].starts_with("The layout keeps only 1 copy, spread over 3 nodes"));
+    assert!(health.warnings[1].contains("100.0 GB in the layout, but its disks can hold only 2.0 GB"));
+    let tiny = BTreeMap::from([(id(1), Role { zone: "z".into(), capacity: 2000, tags: vec![] })]);
+    assert!(layout_warnings(&facts, &tiny, 1)[0].contains("without a unit"));
+}
+
+#[test]
+fn without_a_layout_there_are_no_figures() {
+    let health = assess(&cluster(&[], 3));
+    assert_eq!((health.status, health.redundancy, health.capacity), (HealthStatus::Unavailable, None, None));
+    assert!(health.summary.starts_with("No layout"));
+}
+
+/// Whether every partition has a majority of nodes that answer and take writes, without the zones in the bit set `lost`.
+fn serves_without(facts: &Facts, zones: &[u8], lost: u32) -> bool {
+    (0..1 << BITS).map(Partition).all(|partition| {
+        let set = facts.layout.current.nodes_of(partition).unwrap();
+        let works = |id: &&NodeId| {
+            let node = &facts.nodes[*id];
+            let report = node.report.as_ref().unwrap();
+            let is_lost = lost & (1 << zones[usize::from(id.0[0])]) != 0;
+            node.connected
+                && !is_lost
+                && report.status.disks[0].healthy
+                && !report.not_serving.contains(&partition)
+        };
+        2 * set.iter().filter(works).count() > set.len()
+    })
+}
+
+proptest! {
+    #[test]
+    fn the_tolerance_is_exact_and_every_fault_is_named(
+        nodes in prop::collection::vec((0..5_u8, 0..12_u8), 5..9),
+        copies in prop::sample::select(vec![1_usize, 2, 3, 5]),
+    ) {
+        let zones: Vec<u8> = nodes.iter().map(|(zone, _)| *zone).collect();
+        let mut facts = cluster(&zones, copies);
+        for (n, (_, fault)) in nodes.iter().enumerate() {
+            match fault {
+                0 => stop(&mut facts, n),
+                1 => lose_metadata(&mut facts, n),
+                2 => report(&mut facts, n).status.disks = vec![disk(GB, false)],
+                _ => {}
+            }
+        }
+        let health = assess(&facts);
+        let (status, serving, spare) = verdict(&health);
+        let survives = |count: usize| {
+            (0..32_u32).filter(|lost| lost.count_ones() as usize == count).all(|lost| serves_without(&facts, &zones, lost))
+        };
+        prop_assert!(spare == 0 || survives(spare));
+        prop_assert!(!survives(spare + 1));
+        let faulty: Vec<usize> = (0..nodes.len()).filter(|n| nodes[*n].1 < 3).collect();
+        prop_assert_eq!(status == HealthStatus::Healthy, faulty.is_empty());
+        for n in faulty {
+            let name = facts.name(id(n));
+            prop_assert!(health.problems.iter().any(|problem| problem.contains(&name)));
+        }
+        if status == HealthStatus::Healthy {
+            prop_assert_eq!(serving, copies);
+            prop_assert!(spare > 0 || copies < 3 || health.redundancy.unwrap().zones < copies);
+        }
+        let capacity = health.capacity.unwrap();
+        prop_assert!(capacity.free_bytes <= capacity.total_bytes);
+        prop_assert!(capacity.total_bytes <= 100 * GB * nodes.len() as u64 / copies as u64);
+    }
+}

@@ -1,0 +1,78 @@
+//! Risks that may be intended, and trouble with nodes that hold no data. Neither makes the cluster degraded.
+
+use super::capacity::size_of_disks;
+use super::facts::Facts;
+use super::problems::connection;
+use hayloft_common::config::size::human_size;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Role;
+use hayloft_proto::admin::NodeState;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A smaller capacity is probably a number without its unit.
+const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
+
+pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<String> {
+    let newest = facts.layout.newest();
+    let mut all = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
+    for (id, state) in states.iter().filter(|(id, _)| !facts.is_member(**id)) {
+        if *state == NodeState::Down && !facts.layout.has_role(*id) {
+            let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
+            all.push(format!(
+                "Node {} has no role and is down{}. If it is gone for good, run `hayloft node forget {}`.",
+                facts.name(*id),
+                cause.unwrap_or_default(),
+                id.short()
+            ));
+        } else if let Some(problem) = connection(facts, *id, *state) {
+            all.push(format!("{} {}", problem.what, problem.advice));
+        }
+    }
+    all
+}
+
+/// What looks like a mistake in a layout with these roles, applied or not.
+pub(crate) fn layout_warnings(
+    facts: &Facts,
+    roles: &BTreeMap<NodeId, Role>,
+    replication_factor: usize,
+) -> Vec<String> {
+    let mut all = Vec::new();
+    let zones = roles.values().map(|role| &role.zone).collect::<BTreeSet<_>>().len();
+    let raise = |copies: usize| {
+        format!("To keep {copies}, run `hayloft layout config --replication-factor {copies}` and apply it.")
+    };
+    if replication_factor == 1 && roles.len() > 1 {
+        all.push(format!(
+            "The layout keeps only 1 copy, spread over {} nodes: losing any of them loses data. {}",
+            roles.len(),
+            raise(roles.len().min(3))
+        ));
+    } else if replication_factor == 2 && zones > 2 {
+        all.push(format!("The layout keeps only 2 copies: writes fail while any zone is down. {}", raise(3)));
+    }
+    all.extend(roles.iter().filter_map(|(id, role)| capacity_warning(facts, *id, role.capacity)));
+    all
+}
+
+fn capacity_warning(facts: &Facts, id: NodeId, capacity: u64) -> Option<String> {
+    let subject = format!("Node {} has a capacity of {} in the layout", facts.name(id), human_size(capacity));
+    if capacity < MIN_LIKELY_CAPACITY {
+        return Some(format!("{subject}. A number without a unit means bytes: write 500G or 2T."));
+    }
+    let report = facts.nodes.get(&id)?.current()?;
+    if let Some(used) = report.used_bytes.filter(|used| *used > capacity) {
+        return Some(format!("{subject}, but already stores {}. Raise it, or add a node.", human_size(used)));
+    }
+    let size = size_of_disks(report);
+    // A quarter more is allowed, since a file system holds less than the disk's label says. A bad disk is a problem of its own.
+    let is_too_large =
+        capacity > size.saturating_add(size / 4) && report.status.disks.iter().all(|disk| disk.healthy);
+    is_too_large.then(|| {
+        format!(
+            "{subject}, but its disks can hold only {}. Add a disk, or lower it with `hayloft layout assign {} --capacity SIZE`.",
+            human_size(size),
+            id.short()
+        )
+    })
+}

@@ -1,0 +1,49 @@
+//! Polls the storage nodes every few seconds, so that `/health` and `/metrics` wait for nobody, and logs what changes as events.
+
+use super::Admin;
+use super::events::Watched;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Between two polls.
+const INTERVAL: Duration = Duration::from_secs(4);
+/// Events among which the last one about a problem is looked for.
+const KNOWN_EVENTS: usize = 500;
+
+impl Admin {
+    /// Runs until the admin interface is dropped.
+    pub async fn watch_nodes(self: Arc<Self>) {
+        let (weak, mut epochs) = (Arc::downgrade(&self), self.membership.cluster().epochs());
+        drop(self);
+        let mut watched = None;
+        while let Some(admin) = weak.upgrade() {
+            admin.monitor.poll_nodes().await;
+            admin.log_events(&mut watched).await;
+            drop(admin);
+            // Reports from before a new epoch would make complete nodes look behind.
+            let _ = tokio::time::timeout(INTERVAL, epochs.changed()).await;
+        }
+    }
+
+    async fn log_events(&self, watched: &mut Option<Watched>) {
+        let layout = self.membership.cluster().layout();
+        if layout.is_empty() {
+            return;
+        }
+        let watched = match watched {
+            Some(watched) => watched,
+            None => match self.gateway.events.list(&self.gateway.items, None, KNOWN_EVENTS).await {
+                Ok(events) => {
+                    // The cluster answers for the first time: the first scrape is to have a figure.
+                    self.monitor.count_for_metrics();
+                    watched.insert(Watched::of(&events))
+                }
+                Err(_) => return,
+            },
+        };
+        let problems = self.monitor.health().problems;
+        for (kind, what) in watched.look(&problems, (layout.current.version, layout.phase)) {
+            self.gateway.events.seen(kind, what);
+        }
+    }
+}
