@@ -276,11 +276,14 @@ def test_a_change_of_the_layout_is_shown_before_it_is_done(home: Cluster, operat
 
 def test_what_is_wrong_is_told_with_what_to_do(home: Cluster, operator: BrowserContext) -> None:
     page = opened(home, operator, "")
-    expect(page.get_by_text("All is well")).to_be_visible(timeout=30_000)
+    expect(page.get_by_role("heading", name="Healthy")).to_be_visible(timeout=30_000)
+    expect(page.get_by_text("3 of 3 up, 1 more can fail")).to_be_visible()
+    expect(page.get_by_text(f"Limited by {os.uname().nodename}")).to_be_visible()
     node = home.processes("storage")[2]
     home.kill(node)
     expect(page.get_by_text("What to do now")).to_be_visible(timeout=30_000)
+    expect(page.get_by_text("Some data has only 2 of its 3 copies")).to_be_visible()
     wait_for(lambda: any(e["kind"] == "problem" and "is down" in e["what"] for e in home.ctl("events")["events"]))
     home.restart(node)
-    expect(page.get_by_text("All is well")).to_be_visible(timeout=60_000)
+    expect(page.get_by_role("heading", name="Healthy")).to_be_visible(timeout=60_000)
     page.close()

@@ -28,7 +28,7 @@ use crate::client::{Client, read};
 use crate::cluster_file::ClusterFile;
 use clap::{Args, Subcommand};
 use hayloft_common::config::{EnvVars, Secret, read_secret_file};
-use hayloft_proto::admin::{ClusterHealth, Endpoint};
+use hayloft_proto::admin::{ClusterHealth, Endpoint, HealthStatus};
 use std::path::{Path, PathBuf};
 
 /// Where the admin interface is used when nothing says otherwise.
@@ -95,9 +95,12 @@ impl Connection {
 pub enum Command {
     /// Show the nodes of the cluster, their disks and roles, and the cluster's health
     Status,
-    /// Ask one gateway or storage node whether it is healthy; fails if not. With a token it also says what is wrong
-    #[command(after_help = "Examples:\n  hayloft health || mail -s 'Hayloft needs you' anna@example.org\n  \
-        hayloft health --quiet --strict")]
+    /// Check one gateway or storage node. Fails if it cannot serve requests; with --strict, on any problem
+    #[command(
+        after_help = "Without --strict, a degraded cluster that still serves every request is a success.\n\n\
+        Examples:\n  hayloft health --strict || mail -s 'Hayloft has a problem' anna@example.org\n  \
+        hayloft health --quiet    # a liveness check"
+    )]
     Health(Health),
     /// Show what happened in the last 30 days, and who changed what
     Events(events::EventOptions),
@@ -173,15 +176,15 @@ pub struct Health {
     /// Say nothing: the exit code tells
     #[arg(short, long)]
     quiet: bool,
-    /// Fail as soon as anything is wrong, also while everything works; needs a token
+    /// Also fail while the cluster is degraded, such as with a node down or a failed disk; needs a gateway and a token
     #[arg(long)]
     strict: bool,
 }
 
 async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
-    let (status, said) = client.health().await?;
-    // A storage node has no such endpoint, and not everybody a token.
+    // First, since it refreshes what `/health` answers. It fails on a storage node, and without a token.
     let details = client.get(Endpoint::GetClusterHealth, &[]).await;
+    let (status, said) = client.health().await?;
     let details = match details {
         Err(error) if options.strict => return Err(error.into()),
         details => {
@@ -191,14 +194,16 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
     let healthy = status.is_success();
     let json = serde_json::json!({
         "healthy": healthy, "status": status.as_u16(), "says": said,
-        "problems": details.as_ref().map(|health| &health.problems),
+        "problems": details.as_ref().map(|health| &health.problems), "health": details,
     });
     let problems = details.as_ref().map(status::problems).unwrap_or_default();
-    let is_bad = !healthy || options.strict && !problems.is_empty();
+    let is_bad = !healthy
+        || options.strict && details.as_ref().is_some_and(|health| health.status != HealthStatus::Healthy);
     if options.quiet {
         return Ok(Report { json, text: String::new(), refusal: is_bad.then(String::new) });
     }
-    let text = if healthy { format!("{}\n{problems}", shown(&said)) } else { problems };
+    let verdict = details.as_ref().map(status::verdict).or_else(|| healthy.then(|| said.clone()));
+    let text = verdict.map(|verdict| format!("{}\n", shown(&verdict))).unwrap_or_default() + &problems;
     let refusal = is_bad.then(|| format!("{} answers {status}: {}", client.url(), shown(&said)));
     Ok(Report { json, text, refusal })
 }

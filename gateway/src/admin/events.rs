@@ -131,6 +131,7 @@ fn deed(endpoint: Endpoint) -> &'static str {
         E::RevertClusterLayout => "took back what was prepared of the layout",
         E::ApplyClusterLayout => "applied the layout",
         E::ClusterLayoutSkipDeadNodes => "let the layout go on without dead nodes",
+        E::ForgetClusterNode => "forgot a node",
         E::LaunchRepairOperation => "began a repair",
         E::SetWorkerVariable => "set a worker's variable",
         E::CreateMetadataSnapshot => "took a snapshot of the metadata",

@@ -8,7 +8,7 @@ mod check;
 mod cluster;
 mod delegation;
 mod events;
-mod health;
+pub mod health;
 mod history;
 mod keys;
 mod layout;
@@ -19,6 +19,7 @@ mod origins;
 mod state;
 mod strict;
 mod tokens;
+mod watch;
 
 use crate::domain::{DomainError, Gateway};
 use crate::http::body::{RequestBody, ResponseBody};
@@ -37,7 +38,6 @@ use hayloft_proto::admin::{Endpoint, ErrorBody};
 use hayloft_proto::agree::AgreeError;
 use hayloft_proto::membership::Membership;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use state::Holder;
@@ -57,11 +57,10 @@ pub struct Admin {
     /// Of the ports that clients use.
     pub tls: Option<Arc<Tls>>,
     pub domains: Domains,
-    /// What the storage nodes said last.
-    pub seen: Mutex<Seen>,
+    pub monitor: Arc<health::Monitor>,
 }
 
-pub use state::{Domains, Seen};
+pub use state::Domains;
 
 /// Who may use the port. It can change while the gateway runs.
 #[derive(Clone, Default)]
@@ -300,9 +299,10 @@ impl Admin {
     async fn run(&self, endpoint: Endpoint, call: &Call) -> Result<Response<ResponseBody>, AdminError> {
         match endpoint {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),
-            Endpoint::GetClusterHealth => json(&self.cluster_health()),
+            Endpoint::GetClusterHealth => json(&self.monitor.current_health().await),
             Endpoint::GetClusterStatistics => json(&self.cluster_statistics().await?),
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
+            Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
@@ -390,10 +390,13 @@ impl Admin {
     /// 200 while every partition has a quorum, else 503.
     fn health(&self) -> Response<ResponseBody> {
         use hayloft_proto::admin::HealthStatus::{Degraded, Healthy, Unavailable};
-        let health = self.cluster_health();
+        let health = self.monitor.health();
         let (status, text) = match health.status {
-            Healthy => (StatusCode::OK, "healthy: all storage nodes are up\n"),
-            Degraded => (StatusCode::OK, "degraded: every partition has a quorum, but not all is well\n"),
+            Healthy => (StatusCode::OK, "healthy: every copy is serving\n"),
+            Degraded => (StatusCode::OK, "degraded: every partition has a quorum, but there are problems\n"),
+            Unavailable if health.partitions == 0 => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable: no layout has been applied yet\n")
+            }
             Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable: some partitions have no quorum\n"),
         };
         // Names of nodes and disks are for who has a token.

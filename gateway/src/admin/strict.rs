@@ -43,13 +43,24 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         | E::RemoveBucketAlias
         | E::AllowBucketKey
         | E::DenyBucketKey => &["monotonicReads", "settings", "items", "itemBytes"],
-        E::GetClusterHealth => &["problems", "advice"],
+        E::GetClusterHealth => &[
+            "problems",
+            "advice",
+            "summary",
+            "warnings",
+            "redundancy",
+            "capacity",
+            "stored",
+            "nodes",
+            "failedLinks",
+        ],
         E::GetClusterStatus | E::GetNodeInfo => &["resyncSecsLeft", "disks"],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
         E::ListBlockErrors => &["lastError"],
         E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => {
-            &["replicationFactor", "partitionBits", "state"]
+            &["replicationFactor", "partitionBits", "state", "hostnames", "warnings"]
         }
+        E::PreviewClusterLayoutChanges => &["hostnames", "warnings"],
         _ => &[],
     }
 }
