@@ -1,0 +1,150 @@
+//! Status tells the truth: if a gateway reports "healthy", or that a zone can fail, then losing any one zone fails no request.
+//!
+//! The check acts as an operator who follows the manual: it waits for that report and stops a zone at once. In every other run
+//! a node has just lost its metadata. It comes last in a run and uses its own randomness, so it does not change what a seed
+//! did before.
+
+use super::clients::Site;
+use super::log::FAULT;
+use super::net::HostId;
+use hayloft_gateway::admin::health::{Facts, Monitor, assess};
+use hayloft_gateway::domain::DomainError;
+use hayloft_proto::admin::{ClusterHealth, HealthStatus};
+use rand::RngExt as _;
+use std::time::Duration;
+
+/// Between two requests for the status.
+const POLL: Duration = Duration::from_secs(2);
+/// How long a run waits for a good report. A refill may take longer; such a run only shows that the status stayed bad.
+const WAIT: Duration = Duration::from_secs(30);
+
+/// What happens before the status is asked for, and which zone is lost then.
+struct Trial {
+    gateway: usize,
+    loses_metadata: Option<HostId>,
+    zone: usize,
+    wait: Duration,
+    /// Changes the facts before they are assessed, to plant a bug.
+    tamper: fn(&mut Facts),
+}
+
+/// Runs one trial on a cluster at rest, and leaves a zone down.
+pub(super) async fn check(site: &Site) {
+    let world = &site.world;
+    let Some(front) = world.front(0).filter(|_| world.faults().is_empty()) else { return };
+    let layout = front.membership.cluster().layout();
+    let members: Vec<HostId> =
+        world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
+    let mut random = world.rng("health");
+    let mut any = |hosts: &[HostId]| hosts.get(random.random_range(0..hosts.len().max(1))).copied();
+    let Some(victim) = any(&members) else { return };
+    let zone = world.zone(victim);
+    let elsewhere: Vec<HostId> = members.into_iter().filter(|host| world.zone(*host) != zone).collect();
+    // Undetected rot is a lost copy already, and no status can know of it.
+    let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
+    let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
+    let gateway = random.random_range(0..world.knobs.gateways.len());
+    let failed = run(site, &Trial { gateway, loses_metadata, zone, wait: WAIT, tamper: |_| {} }).await;
+    let outcome = if failed.is_some() { "zone lost" } else { "no promise" };
+    let after = if loses_metadata.is_some() { " after lost metadata" } else { "" };
+    *site.counts.lock().entry(format!("health: {outcome}{after}")).or_default() += 1;
+    for request in failed.unwrap_or_default() {
+        world.fault(format!("the status said that a zone can fail, but without zone {zone}: {request}"));
+    }
+}
+
+/// Whether an operator would conclude that a zone can be stopped. Fewer than three copies or zones never promise that.
+fn promises_a_spare_zone(health: &ClusterHealth) -> bool {
+    health.redundancy.is_some_and(|r| {
+        let is_replicated = r.replication_factor >= 3 && r.zones >= 3;
+        r.zone_failures_tolerated > 0 || (is_replicated && health.status == HealthStatus::Healthy)
+    })
+}
+
+/// Returns the requests that failed without the zone; `None` if the status never promised that it can fail.
+async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
+    let (world, gateway) = (&site.world, trial.gateway);
+    let front = world.front(gateway)?;
+    let monitor = Monitor::new(front.membership, front.gateway, None);
+    if let Some(host) = trial.loses_metadata {
+        world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
+        world.crash(host, true, 0);
+        world.metadata(host).wipe();
+        world.start(host);
+    }
+    let give_up = world.log.now() + trial.wait;
+    loop {
+        let polled = monitor.clone();
+        let poll = site.call(gateway, |_| {
+            Box::pin(async move {
+                polled.poll_nodes().await;
+                Ok::<_, DomainError>(polled.facts())
+            })
+        });
+        let mut facts = poll.await.ok()?;
+        (trial.tamper)(&mut facts);
+        let health = assess(&facts);
+        world
+            .log
+            .event("t", format!("status: {:?}. {} {:?}", health.status, health.summary, health.problems));
+        if promises_a_spare_zone(&health) {
+            break;
+        }
+        if world.log.now() >= give_up {
+            return None;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    world.log.event(FAULT, format!("zone {} is lost", trial.zone));
+    for host in world.storage_hosts().filter(|host| world.zone(*host) == trial.zone) {
+        world.crash(host, true, 0);
+    }
+    let mut failed = Vec::new();
+    if !site.put("t", gateway, "probe/zone", 2 * world.knobs.domain.block_size as u64, 0).await {
+        failed.push("a put failed".to_owned());
+    }
+    for key in site.keys().iter().map(String::as_str).chain(["probe/zone"]) {
+        failed.extend(site.get("t", gateway, key, None).await.err().map(|e| format!("get [{key}]: {e}")));
+    }
+    failed.extend(site.list("t", gateway, 1000).await.err().map(|e| format!("list: {e}")));
+    Some(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::knobs::Knobs;
+    use super::super::quiet::on_a_changed_cluster;
+    use super::*;
+    use std::sync::Arc;
+
+    /// The first node loses its metadata; the second one's zone is stopped as soon as the status allows it.
+    fn after_lost_metadata(tamper: fn(&mut Facts)) -> Option<Vec<String>> {
+        let slow_refill = |knobs: &mut Knobs| {
+            knobs.workers.tombstone_settle = Duration::from_mins(1);
+            knobs.victims = None;
+        };
+        on_a_changed_cluster((None, &[Duration::ZERO], true), slow_refill, |site| async move {
+            for key in site.keys() {
+                assert!(site.put("t", 0, &key, 100_000, 0).await);
+            }
+            let (zone, wait) = (site.world.zone(1), Duration::from_hours(1));
+            run(&site, &Trial { gateway: 0, loses_metadata: Some(0), zone, wait, tamper }).await
+        })
+    }
+
+    #[test]
+    fn a_zone_can_be_lost_once_a_refilled_cluster_reports_healthy() {
+        assert_eq!(after_lost_metadata(|_| {}), Some(Vec::new()));
+    }
+
+    #[test]
+    fn a_status_that_counts_every_connected_node_as_a_copy_is_caught() {
+        let failed = after_lost_metadata(|facts| {
+            for report in facts.nodes.values_mut().filter_map(|node| node.report.as_mut()) {
+                let report = Arc::make_mut(report);
+                (report.synced, report.not_serving) = (u64::MAX, Vec::new());
+            }
+        });
+        assert!(failed.as_ref().is_some_and(|failed| !failed.is_empty()), "{failed:?}");
+    }
+}
