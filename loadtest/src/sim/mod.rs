@@ -7,13 +7,14 @@
 //! healed the cluster answers. Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! From below: `options net seams secure log knobs` ← `world` ← `faults liveness inspect` ← `clients operator` ← `k2v` ←
-//! `workload contend keep settle` ← `run` ← `meta` ← `command`.
+//! `workload contend keep settle health` ← `run` ← `meta` ← `command`.
 
 mod clients;
 mod command;
 mod contend;
 mod content;
 mod faults;
+mod health;
 #[cfg(test)]
 mod idle;
 mod inspect;

@@ -8,7 +8,7 @@ use super::log::{FAULT, Log};
 use super::options::{Bug, Options};
 use super::report::Report;
 use super::world::{Front, World};
-use super::{contend, faults, k2v, keep, operator, settle, workload};
+use super::{contend, faults, health, k2v, keep, operator, settle, workload};
 use crate::check;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_gateway::domain::{DomainError, NewBucket};
@@ -51,6 +51,7 @@ pub(super) async fn whole(options: &Options) -> Report {
         Ok(()) => rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice)).await,
         Err(error) => world.fault(format!("set-up failed: {error:#}")),
     }
+    health::check(&site).await;
     let (writes, bytes, digest) = world.network.digest();
     log.event("t", format!("network: {writes} writes, {bytes} bytes, {digest}"));
     let monotonic = world.knobs.monotonic;

@@ -84,6 +84,7 @@ pub(super) struct Front {
     pub(super) gateway: Arc<Gateway>,
     pub(super) k2v: Arc<K2v>,
     pub(super) layout: Arc<LayoutManager>,
+    pub(super) membership: Arc<Membership>,
 }
 
 struct State {
@@ -499,7 +500,8 @@ impl World {
         let front = Front {
             gateway: Gateway::new(env.clone(), store, self.knobs.domain.clone()),
             k2v,
-            layout: Arc::new(LayoutManager::new(env.clone(), membership)),
+            layout: Arc::new(LayoutManager::new(env.clone(), membership.clone())),
+            membership,
             env,
         };
         let number = host - self.knobs.storage.len();
