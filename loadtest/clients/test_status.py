@@ -184,9 +184,9 @@ def test_the_smallest_node_limits_free_space_and_a_dead_disk_has_none(site: Site
     assert 290e6 < capacity["freeBytes"] <= 300e6 and ids["nice"][:8] in capacity["limitedBy"]
     assert site.api("GetClusterStatistics")["dataAvail"] == pytest.approx(capacity["freeBytes"], rel=0.02)
     assert scrape(site.admin["nice"])["hayloft_disk_total_bytes"] == 300e6
-    # A file in its place keeps the node from creating the directory again.
+    # A dangling link in its place keeps the node from creating the directory again.
     (site.dir / "paris/data").rename(site.dir / "paris/unplugged")
-    (site.dir / "paris/data").touch()
+    (site.dir / "paris/data").symlink_to(site.dir / "unmounted/data")
     wait_for(lambda: site.health()["redundancy"]["copies"] == 2, 30)
     assert site.health()["capacity"]["freeBytes"] == 0
 
