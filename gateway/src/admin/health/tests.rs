@@ -1,3 +1,5 @@
+//! The health model on made-up facts: each kind of fault, and a comparison with trying every set of lost zones.
+
 use super::*;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
