@@ -1,7 +1,7 @@
 //! Sizes ("10G", "1MiB") and durations ("30s", "5m") as people write them.
 //!
 //! Sizes: `K M G T P` and `KB MB …` are powers of 1000, `KiB MiB …` (or `Ki Mi …`) powers of 1024; a bare
-//! number is bytes. Durations: `ms s m h d`; a bare number is seconds. Both take a decimal fraction
+//! number is bytes. Durations: `ms s m h d w` or their names, also combined ("1h30m"); a bare number is seconds. Both take a decimal fraction
 //! ("1.5G"). Whatever parses also prints, and parses back to the same value.
 
 use serde::{Deserialize, Deserializer, de};
@@ -18,7 +18,7 @@ pub struct UnitError {
 
 const SIZE: &str = "a size: write a number of bytes, or a number and one of K M G T P (powers of 1000) or \
                     KiB MiB GiB TiB PiB (powers of 1024), such as \"10GiB\"";
-const DURATION: &str = "a duration: write a number and one of ms s m h d, such as \"30s\"";
+const DURATION: &str = "a duration: write a number and one of ms s m h d w, such as \"30s\"";
 
 /// Units by factor, largest first within each family; names are compared in lower case.
 const SIZE_UNITS: [(&str, u64); 23] = [
@@ -48,13 +48,50 @@ const SIZE_UNITS: [(&str, u64); 23] = [
 ];
 
 /// Units in milliseconds.
-const DURATION_UNITS: [(&str, u64); 6] =
-    [("", 1000), ("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+const DURATION_UNITS: [(&str, u64); 18] = [
+    ("ms", 1),
+    ("s", 1000),
+    ("sec", 1000),
+    ("second", 1000),
+    ("seconds", 1000),
+    ("m", 60_000),
+    ("min", 60_000),
+    ("minute", 60_000),
+    ("minutes", 60_000),
+    ("h", 3_600_000),
+    ("hour", 3_600_000),
+    ("hours", 3_600_000),
+    ("d", 86_400_000),
+    ("day", 86_400_000),
+    ("days", 86_400_000),
+    ("w", 604_800_000),
+    ("week", 604_800_000),
+    ("weeks", 604_800_000),
+];
+
+/// What an option counts in: the meaning of a number without a unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeUnit {
+    Seconds,
+    Hours,
+    Days,
+}
+
+impl TimeUnit {
+    fn millis(self) -> u64 {
+        match self {
+            Self::Seconds => 1000,
+            Self::Hours => 3_600_000,
+            Self::Days => 86_400_000,
+        }
+    }
+}
 
 /// `text` = digits, perhaps a fraction, perhaps a unit: the value in the smallest unit, exactly, or
 /// `None` if it does not parse, does not fit, or is not a whole number of the smallest unit.
 fn parse_units(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
+    let text = text.strip_prefix('+').unwrap_or(text);
     let split = text.find(|c: char| !c.is_ascii_digit() && c != '.' && c != '_').unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
     let unit = unit.trim().to_ascii_lowercase();
@@ -83,9 +120,41 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
 
 /// The duration that `text` means, to the millisecond.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    parse_units(text, &DURATION_UNITS)
+    parse_duration_in(text, TimeUnit::Seconds)
+}
+
+/// As [`parse_duration`], with another meaning for a bare number.
+pub fn parse_duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
+    parse_units(text, &[("", bare.millis())])
+        .or_else(|| sum_of_terms(text.trim()))
         .map(Duration::from_millis)
         .ok_or_else(|| UnitError { text: text.into(), what: DURATION })
+}
+
+/// Milliseconds in one or more terms, each with a unit.
+fn sum_of_terms(mut text: &str) -> Option<u64> {
+    let mut sum = 0_u64;
+    loop {
+        let unit = text.find(|c: char| c.is_ascii_alphabetic())?;
+        let end = text[unit..].find(|c: char| c.is_ascii_digit()).map_or(text.len(), |at| unit + at);
+        sum = sum.checked_add(parse_units(&text[..end], &DURATION_UNITS)?)?;
+        text = &text[end..];
+        if text.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+/// A duration as a count of `unit`, for settings that cannot hold fractions of it.
+pub fn parse_whole(text: &str, unit: TimeUnit) -> Result<u64, UnitError> {
+    let millis = u64::try_from(parse_duration_in(text, unit)?.as_millis()).unwrap_or(u64::MAX);
+    let what = match unit {
+        TimeUnit::Seconds => "a whole number of seconds",
+        TimeUnit::Hours => "a whole number of hours",
+        TimeUnit::Days => "a whole number of days",
+    };
+    let count = millis.is_multiple_of(unit.millis()).then(|| millis / unit.millis());
+    count.ok_or_else(|| UnitError { text: text.into(), what })
 }
 
 fn format_units(value: u64, units: &[(&str, u64)]) -> String {
@@ -121,6 +190,18 @@ pub fn human_size(bytes: u64) -> String {
         unit += 1;
     }
     if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+}
+
+/// `duration` for people, rounded down to one unit ("3 h").
+pub fn human_duration(duration: Duration) -> String {
+    const DAY: u64 = 86_400;
+    match duration.as_secs() {
+        secs if secs < 120 => format!("{secs} s"),
+        secs if secs < 7200 => format!("{} min", secs / 60),
+        secs if secs < 2 * DAY => format!("{} h", secs / 3600),
+        secs if secs < 2 * 365 * DAY => format!("{} days", secs / DAY),
+        secs => format!("{} years", secs / (365 * DAY)),
+    }
 }
 
 /// Text or a bare number.
@@ -201,6 +282,26 @@ mod tests {
         {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_bare_number_depends_on_the_option() {
+        for (unit, secs) in [(TimeUnit::Seconds, 1), (TimeUnit::Hours, 3600), (TimeUnit::Days, 86_400)] {
+            for (text, wanted) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)] {
+                assert_eq!(parse_duration_in(text, unit), Ok(Duration::from_secs(wanted)), "{text}");
+            }
+        }
+        assert_eq!(parse_whole("48h", TimeUnit::Days), Ok(2));
+        let error = parse_whole("36h", TimeUnit::Days).unwrap_err();
+        assert_eq!(error.to_string(), "`36h` is not a whole number of days");
+        assert!(parse_duration("1h30").is_err());
+    }
+
+    #[test]
+    fn human_durations_have_one_unit() {
+        let texts =
+            [119, 150, 7200, 172_800, 946_080_000].map(|secs| human_duration(Duration::from_secs(secs)));
+        assert_eq!(texts, ["119 s", "2 min", "2 h", "2 days", "30 years"]);
     }
 
     #[test]

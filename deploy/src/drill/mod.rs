@@ -54,7 +54,7 @@ pub struct Options {
     #[arg(long, value_name = "COMMAND", requires = "take")]
     bring: Option<String>,
     /// How long it is away
-    #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = time)]
+    #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     lasts: Duration,
     /// Where the page is written
     #[arg(long, value_name = "FILE", default_value = "drill.md")]
@@ -68,10 +68,6 @@ pub struct Options {
     /// Do it
     #[arg(long)]
     yes: bool,
-}
-
-fn time(text: &str) -> Result<Duration, String> {
-    parse_duration(text).map_err(|e| e.to_string())
 }
 
 /// Takes something away and brings it back.

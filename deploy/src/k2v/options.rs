@@ -4,6 +4,7 @@ use super::client::Access;
 use crate::cluster_file::ClusterFile;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use hayloft_common::config::size::{TimeUnit, parse_whole};
 use hayloft_common::config::{EnvVars, Secret};
 use std::path::{Path, PathBuf};
 
@@ -106,8 +107,8 @@ pub enum K2vCommand {
         /// Wait for what is newer than this causality token (of an item) or marker (of a range) [default: than now]
         #[arg(long, value_name = "TOKEN")]
         since: Option<String>,
-        /// Give up after this many seconds, at most 600
-        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        /// Give up after this time, at most 10m; a bare number is seconds
+        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = |text: &str| parse_whole(text, TimeUnit::Seconds))]
         timeout: u64,
         /// Go on waiting after each change, until Ctrl-C
         #[arg(long)]

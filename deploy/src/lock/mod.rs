@@ -91,7 +91,7 @@ pub struct Wait {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_lease)]
     lease: Duration,
     /// Give up after this time, such as 0s or 5m; by default wait for as long as it takes
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Who wants it, for people who look at the lock [default: host and process]
     #[arg(long, value_name = "TEXT")]
@@ -106,13 +106,9 @@ fn parse_place(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn parse_time(text: &str) -> Result<Duration, String> {
-    parse_duration(text).map_err(|error| error.to_string())
-}
-
 fn parse_lease(text: &str) -> Result<Duration, String> {
     let (least, most) = state::LEASES;
-    match parse_time(text)? {
+    match parse_duration(text).map_err(|error| error.to_string())? {
         lease if (least..=most).contains(&lease) => Ok(lease),
         _ => Err("a lease is 2s to 24h".into()),
     }
