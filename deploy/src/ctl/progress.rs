@@ -3,6 +3,7 @@
 use super::report::{Report, ago, fields};
 use super::table::Table;
 use crate::client::{Client, read};
+use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{
     ClusterLayoutHistory, Endpoint, LayoutNodeProgress, LayoutPhase, LayoutVersion, LayoutVersionStatus,
 };
@@ -267,7 +268,7 @@ impl Display {
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
             line += "; a node is down: the change goes on after a minute, unless a quorum needs that node";
         } else if let Some(left) = for_rows.max(for_blocks) {
-            let _ = write!(line, "; about {} left", duration(left));
+            let _ = write!(line, "; about {} left", human_duration(left));
         }
         let mut out = std::io::stderr().lock();
         // Progress that can't be shown is no reason to fail.
@@ -284,15 +285,6 @@ impl Display {
         if self.terminal && self.start.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[2K");
         }
-    }
-}
-
-pub(super) fn duration(time: Duration) -> String {
-    match time.as_secs() {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
     }
 }
 
@@ -384,6 +376,6 @@ mod tests {
         assert_eq!(time_left(10, 100, 100, passed), None, "never \"0 s left\" while the change goes on");
         assert_eq!(time_left(0, 999, 1000, passed), None);
         assert_eq!(time_left(30, 20, 100, passed), None, "a new version began");
-        assert_eq!(duration(Duration::from_secs(150)), "2 min");
+        assert_eq!(human_duration(Duration::from_secs(150)), "2 min");
     }
 }

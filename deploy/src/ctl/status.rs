@@ -1,11 +1,11 @@
 //! `hayloft status`: nodes, roles and health.
 
 use super::layout_text::show_warnings;
-use super::progress::{duration, get_history, one_line};
+use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields};
 use super::table::{Table, shown};
 use crate::client::{Client, read};
-use hayloft_common::config::size::human_size;
+use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_proto::admin::{
     ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
 };
@@ -37,7 +37,7 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     match (node.is_up, node.last_seen_secs_ago) {
         (true, _) if blocks > 0 => {
             let left =
-                node.resync_secs_left.map(|secs| format!(", about {}", duration(Duration::from_secs(secs))));
+                node.resync_secs_left.map(|secs| format!(", about {}", human_duration(Duration::from_secs(secs))));
             format!("{up}, fetches {blocks} blocks{}", left.unwrap_or_default())
         }
         (true, _) if node.draining => format!("{up}, draining"),
