@@ -98,7 +98,11 @@ impl Objects {
         let bucket = &Arc::new(unlimited);
         let mut changes = Vec::new();
         for key in keys {
-            let Some(change) = key.change(restore.exact) else { continue };
+            let Some(change) = key.change(restore.exact) else {
+                let now = &key.now.version;
+                restored.still_deleted_ms.extend(now.is_marker().then_some(now.modified_ms));
+                continue;
+            };
             changes.push(self.change_back(bucket, key, change, restore.dry_run));
         }
         let mut changes = stream::iter(changes).buffer_unordered(FAN_OUT);

@@ -417,6 +417,8 @@ pub struct Restore {
 pub struct Restored {
     pub objects: u64,
     pub removed: u64,
+    /// When each object was deleted that is not restored, because it did not exist at the requested time.
+    pub still_deleted_ms: Vec<u64>,
     /// `Some`: there is more behind this key.
     pub next: Option<String>,
 }
