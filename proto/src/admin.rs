@@ -4,6 +4,7 @@
 //! fields of our own are marked *ours* and may be left out by clients. Unknown fields are ignored in both
 //! directions, so that old and new programs understand each other. Dates are RFC 3339 texts, sizes bytes.
 
+mod access;
 mod event;
 mod health;
 mod layout;
@@ -12,6 +13,7 @@ mod operate;
 mod origin;
 mod token;
 
+pub use access::*;
 pub use event::*;
 use hayloft_common::id::{BucketId, NodeId};
 pub use health::*;
@@ -245,6 +247,9 @@ pub struct KeyInfo {
     pub expired: bool,
     pub permissions: KeyPermissions,
     pub buckets: Vec<KeyBucket>,
+    /// *Ours*: every bucket in which it has access or rights, if asked for (`?access=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<Vec<AccessToBucket>>,
 }
 
 impl std::fmt::Debug for KeyInfo {
@@ -331,6 +336,9 @@ pub struct BucketListItem {
     /// *Ours*: how much it holds and may hold, if asked for (`?sizes=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<BucketSize>,
+    /// *Ours*: if asked for (`?access=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<BucketProperties>,
 }
 
 /// What a bucket holds.
@@ -373,6 +381,9 @@ pub struct BucketInfo {
     /// *Ours*: settings that are set, by the names of their query parameters in S3, with the elements of S3's XML as fields.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
+    /// *Ours*: if asked for (`?access=true`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<BucketAccess>,
     /// *Ours*: K2V items and the bytes of their values; `null` if too few nodes answer.
     #[serde(default)]
     pub items: Option<u64>,

@@ -115,6 +115,20 @@ impl Condition {
         }
     }
 
+    fn patterns(&self) -> &[Pattern] {
+        if let Test::Text { wanted, .. } = &self.test { wanted } else { &[] }
+    }
+
+    /// Its key, and the keys of its variables.
+    pub(super) fn facts(&self) -> impl Iterator<Item = &Fact> {
+        std::iter::once(&self.fact).chain(self.patterns().iter().flat_map(Pattern::variables))
+    }
+
+    /// If it tests the prefix of a listing: the patterns, and whether the test is negated.
+    pub(super) fn prefixes(&self) -> Option<(&[Pattern], bool)> {
+        (self.fact == Fact::Prefix).then(|| (self.patterns(), self.negated))
+    }
+
     /// Whether it concerns the tags that an object has.
     pub(super) fn asks_for_tags(&self) -> bool {
         matches!(self.fact, Fact::ExistingObjectTag(_))

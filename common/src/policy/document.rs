@@ -36,9 +36,9 @@ pub enum Principals {
 
 /// What is listed, or all but that.
 #[derive(Clone, Debug, PartialEq)]
-struct Listed {
-    patterns: Vec<Pattern>,
-    but: bool,
+pub(super) struct Listed {
+    pub(super) patterns: Vec<Pattern>,
+    pub(super) but: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -47,8 +47,8 @@ pub struct Statement {
     pub principals: Principals,
     actions: Listed,
     /// Patterns for `bucket` and `bucket/object`.
-    resources: Listed,
-    conditions: Vec<Condition>,
+    pub(super) resources: Listed,
+    pub(super) conditions: Vec<Condition>,
 }
 
 impl Policy {
@@ -127,13 +127,19 @@ impl Policy {
         };
         let mut verdict = Verdict::Silent;
         for statement in &self.statements {
+            let is_denial = statement.effect == Effect::Deny;
+            let matches = |pattern: &Pattern| {
+                let assumed = request.assumed(is_denial != statement.resources.but, pattern.variables());
+                assumed.unwrap_or_else(|| resources.iter().any(|name| pattern.matches(name, request)))
+            };
+            let holds = |condition: &Condition| {
+                request.assumed(is_denial, condition.facts()).unwrap_or_else(|| condition.holds(request))
+            };
             // Conditions may cost most, so they come last.
-            let applies = (statement.effect == Effect::Deny || verdict == Verdict::Silent)
+            let applies = (is_denial || verdict == Verdict::Silent)
                 && self.concerns(statement, wish)
-                && statement
-                    .resources
-                    .has(|pattern| resources.iter().any(|name| pattern.matches(name, request)))
-                && statement.conditions.iter().all(|condition| condition.holds(request));
+                && statement.resources.has(matches)
+                && statement.conditions.iter().all(holds);
             match statement.effect {
                 _ if request.is_exhausted() => return Verdict::Denied,
                 Effect::Deny if applies => return Verdict::Denied,
@@ -155,7 +161,7 @@ impl Policy {
     ///
     /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
     /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
-    fn concerns(&self, statement: &Statement, wish: &Wish<'_>) -> bool {
+    pub(super) fn concerns(&self, statement: &Statement, wish: &Wish<'_>) -> bool {
         if !statement.principals.include(wish.key, statement.effect) {
             return false;
         }

@@ -16,11 +16,37 @@ pub struct Evaluation<'a> {
     facts: &'a dyn Facts,
     /// `None` once the limit is exceeded.
     steps_left: Cell<Option<usize>>,
+    /// `None` for a real request.
+    assumption: Option<Assumption>,
+}
+
+/// How conditions on unknown values turn out for the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Assumption {
+    /// Those of permissions hold, those of denials don't.
+    BestCase,
+    /// The reverse.
+    WorstCase,
 }
 
 impl<'a> Evaluation<'a> {
     pub fn new(facts: &'a dyn Facts, max_steps: usize) -> Self {
-        Self { facts, steps_left: Cell::new(Some(max_steps)) }
+        Self { facts, steps_left: Cell::new(Some(max_steps)), assumption: None }
+    }
+
+    /// For reports on what a caller could do. Never authorize a request with it.
+    pub fn assuming(facts: &'a dyn Facts, assumption: Assumption) -> Self {
+        Self { assumption: Some(assumption), ..Self::new(facts, MAX_STEPS) }
+    }
+
+    /// The assumed result of a test on these keys, in a denial or a permission. `None`: the test must be made.
+    pub(super) fn assumed<'f>(
+        &self,
+        is_denial: bool,
+        mut keys: impl Iterator<Item = &'f Fact>,
+    ) -> Option<bool> {
+        let is_best_case = self.assumption? == Assumption::BestCase;
+        keys.any(|fact| self.facts.is_unknown(fact)).then_some(is_best_case != is_denial)
     }
 
     /// Whether the limit was exceeded. Matches are unreliable from then on, so the request must be denied.

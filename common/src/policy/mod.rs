@@ -11,12 +11,14 @@ mod fact;
 mod json;
 mod pattern;
 mod publish;
+mod region;
 
 pub use actions::Level;
 pub use document::{Effect, Policy, Principals, Statement};
-pub use evaluation::{Evaluation, MAX_STEPS};
+pub use evaluation::{Assumption, Evaluation, MAX_STEPS};
 pub use fact::Fact;
 pub use publish::{PUBLISHED, WEBSITE, creators, let_create, publish};
+pub use region::{Region, is_listing};
 
 /// Longest policy, in bytes, as in S3.
 pub const MAX_POLICY: usize = 20 << 10;
@@ -43,6 +45,11 @@ impl PolicyError {
 pub trait Facts {
     /// The values that the request has for a condition's key; none: it has no such thing.
     fn values(&self, fact: &Fact) -> Vec<String>;
+
+    /// Whether the values of a key are open, in a request that is only imagined. Asked by [`Evaluation::assuming`].
+    fn is_unknown(&self, _: &Fact) -> bool {
+        false
+    }
 }
 
 /// What a caller wants.

@@ -6,6 +6,9 @@ use super::fact::Fact;
 /// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation.
 const MAX_RESOLVED: usize = super::MAX_POLICY;
 
+/// Replaces wildcards in sample keys. It is a noncharacter, so no sensible policy spells it out.
+pub(super) const WILDCARD_SAMPLE: char = '\u{fdd0}';
+
 /// A text to compare with.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Pattern(Vec<Piece>);
@@ -95,6 +98,44 @@ impl Pattern {
     /// Whether it is fulfilled by anything at all.
     pub(super) fn is_everything(&self) -> bool {
         self.0.iter().all(|piece| *piece == Piece::Any)
+    }
+
+    pub(super) fn variables(&self) -> impl Iterator<Item = &Fact> {
+        self.0.iter().filter_map(|piece| if let Piece::Variable(fact, _) = piece { Some(fact) } else { None })
+    }
+
+    /// The pattern with its variables replaced. `None` if the request lacks one.
+    pub(super) fn with_values(&self, request: &Evaluation<'_>) -> Option<Self> {
+        self.resolved(request).map(|pieces| Self(pieces.into_owned()))
+    }
+
+    /// A pattern for object keys whose resources in `bucket` match this one.
+    pub(super) fn below(&self, bucket: &str) -> Option<Self> {
+        let mut rest = &self.0[..];
+        for wanted in bucket.chars().chain(['/']) {
+            match rest.split_first()? {
+                (Piece::Any, _) => break,
+                (Piece::Char(c), _) if *c != wanted => return None,
+                (_, tail) => rest = tail,
+            }
+        }
+        Some(Self(rest.to_vec()))
+    }
+
+    /// This pattern with `other` in place of its final `*`, if `other` begins with `*`: what matches the result matches both.
+    pub(super) fn narrowed(&self, other: &Self) -> Option<Self> {
+        let (Piece::Any, start) = self.0.split_last()? else { return None };
+        (other.0.first() == Some(&Piece::Any)).then(|| Self([start, &other.0].concat()))
+    }
+
+    /// For a pattern without variables: how it is written, and a text that matches it.
+    pub(super) fn text_and_sample(&self) -> (String, String) {
+        let both = |piece: &Piece| match piece {
+            Piece::Char(c) => (*c, *c),
+            Piece::One => ('?', WILDCARD_SAMPLE),
+            Piece::Any | Piece::Variable(..) => ('*', WILDCARD_SAMPLE),
+        };
+        self.0.iter().map(both).unzip()
     }
 
     /// With the request's own texts in place of the variables. `None` if it lacks one: then nothing matches.

@@ -39,8 +39,22 @@ pub struct RestoredObjects {
     pub restored: u64,
     /// Objects that were not there then.
     pub removed: u64,
+    /// The requested time as a date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<String>,
+    /// Deleted objects that are not restored, because they did not exist at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub still_deleted: Option<DeletedObjects>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+/// How many objects were deleted, and between which dates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeletedObjects {
+    pub count: u64,
+    pub first: String,
+    pub last: String,
 }
 
 /// Request of CreateBucketSnapshot (*ours*); answered with the [`BucketSnapshot`].

@@ -134,6 +134,14 @@ impl Setting for Lifecycle {
     }
 }
 
+impl Lifecycle {
+    /// The shortest time for which an enabled rule keeps noncurrent versions.
+    pub fn shortest_noncurrent_days(&self) -> Option<u32> {
+        let enabled = self.rules.iter().filter(|rule| rule.status == Status::Enabled);
+        enabled.filter_map(|rule| Some(rule.noncurrent_version_expiration?.noncurrent_days)).min()
+    }
+}
+
 impl LifecycleRule {
     fn check(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));

@@ -1,0 +1,95 @@
+//! The sets of object keys that a policy tells apart, each with a sample key to evaluate it on.
+
+use super::condition::Condition;
+use super::document::{Effect, Policy};
+use super::evaluation::Evaluation;
+use super::pattern::{Pattern, WILDCARD_SAMPLE};
+use super::{Wish, actions};
+
+/// Object keys, or prefixes of listings, that match one pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Region {
+    /// With `*` and `?` as wildcards.
+    pub pattern: String,
+    /// Matches the pattern, and as few others as possible. `None`: no object, or a listing without a prefix.
+    pub sample: Option<String>,
+    /// Whether the policy names it in order to withhold access.
+    pub is_excluded: bool,
+}
+
+impl Region {
+    /// All objects that no other region covers.
+    pub fn everything(action: &str) -> Self {
+        let has_object = !is_listing(action) && !action.starts_with(actions::K2V);
+        let sample = has_object.then(|| WILDCARD_SAMPLE.to_string());
+        Self { pattern: "*".to_owned(), sample, is_excluded: false }
+    }
+
+    /// False only if no key can be in both.
+    pub fn may_overlap(&self, other: &Self) -> bool {
+        let (a, b) = (self.literal_start(), other.literal_start());
+        a.starts_with(b) || b.starts_with(a)
+    }
+
+    /// Whether the other region's sample is in this one. False once the steps of `request` are spent.
+    pub fn contains(&self, other: &Self, request: &Evaluation<'_>) -> bool {
+        let matches = |sample: &String| Pattern::plain(&self.pattern).matches(sample, request);
+        self.pattern == "*" || other.sample.as_ref().is_some_and(matches)
+    }
+
+    fn literal_start(&self) -> &str {
+        self.pattern.split(['*', '?']).next().unwrap_or_default()
+    }
+}
+
+/// Whether an action is limited by `s3:prefix` rather than by its resource.
+pub fn is_listing(action: &str) -> bool {
+    action.starts_with("s3:ListBucket")
+}
+
+impl Policy {
+    /// The regions that the statements about this caller and action name, without [`Region::everything`]. Ends after `limit`.
+    pub fn regions(&self, wish: &Wish<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
+        if wish.action.starts_with(actions::K2V) {
+            return Vec::new();
+        }
+        // `required`: a denial applies outside them, so access may exist only where they overlap with `allowed`.
+        let (mut allowed, mut required, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
+        for statement in self.statements.iter().filter(|statement| self.concerns(statement, wish)) {
+            let mut add = |pattern: Option<Pattern>, is_negated: bool| match (statement.effect, is_negated) {
+                (Effect::Allow, false) => allowed.extend(pattern),
+                (Effect::Deny, true) => required.extend(pattern),
+                _ => excluded.extend(pattern),
+            };
+            if is_listing(wish.action) {
+                for (patterns, is_negated) in statement.conditions.iter().filter_map(Condition::prefixes) {
+                    for pattern in patterns {
+                        add(pattern.with_values(request), is_negated);
+                    }
+                    // Stands for the prefixes that no pattern names.
+                    add(Some(Pattern::plain("?*")), statement.effect == Effect::Deny);
+                }
+            } else {
+                for pattern in &statement.resources.patterns {
+                    let pattern = pattern.with_values(request).and_then(|all| all.below(self.bucket()));
+                    add(pattern, statement.resources.but);
+                }
+            }
+        }
+        let pairs = allowed.iter().flat_map(|a| required.iter().chain(&excluded).map(move |b| (a, b)));
+        let overlaps = pairs.flat_map(|(a, b)| [a.narrowed(b), b.narrowed(a)]).flatten();
+        let exclusions = excluded.iter().map(|pattern| (pattern.clone(), true));
+        let others = allowed.iter().chain(&required).cloned().chain(overlaps).map(|pattern| (pattern, false));
+        let mut regions: Vec<Region> = Vec::new();
+        for (pattern, is_excluded) in exclusions.chain(others) {
+            let (pattern, sample) = pattern.text_and_sample();
+            if regions.len() == limit {
+                break;
+            }
+            if pattern != "*" && regions.iter().all(|known| known.pattern != pattern) {
+                regions.push(Region { pattern, sample: Some(sample), is_excluded });
+            }
+        }
+        regions
+    }
+}
