@@ -9,6 +9,7 @@ import { showBuckets } from "./buckets.js";
 import { showObjects } from "./objects.js";
 import { showSettings } from "./settings.js";
 import { showKeys } from "./keys.js";
+import { showTokens } from "./tokens.js";
 import { showWork } from "./work.js";
 import { showEvents } from "./events.js";
 import { uploads } from "./upload.js";
@@ -39,6 +40,7 @@ const PAGES = {
   objects: { title: "Objects", show: showObjects, under: "buckets", forKeys: true },
   settings: { title: "Bucket", show: showSettings, under: "buckets" },
   keys: { title: "Keys", show: showKeys },
+  tokens: { title: "Tokens", show: showTokens },
   work: { title: "Work", show: showWork },
   events: { title: "Events", show: showEvents },
 };

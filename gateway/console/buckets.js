@@ -1,5 +1,6 @@
 // All buckets, with what they hold.
 
+import { tags } from "./access.js";
 import { act, place as at, read, s3, textOf, xmlOf } from "./api.js";
 import { ask, button, h, input, meter, say, table } from "./dom.js";
 import { count, moment, size } from "./format.js";
@@ -13,6 +14,7 @@ const PAGE = 100;
  * @property {string} created
  * @property {string[]} globalAliases
  * @property {{accessKeyId: string, alias: string}[]} localAliases
+ * @property {import("./access.js").Properties} [access]
  * @property {{objects: number, bytes: number, quotas: {maxSize: number | null, maxObjects: number | null}}} [size]
  */
 
@@ -65,9 +67,10 @@ export async function showBuckets(place, session) {
     await showOwn(place);
     return;
   }
-  const [all, sized] = await Promise.all([read("ListBuckets"), read("ListBuckets", { sizes: "true", limit: String(PAGE) })]);
+  const [all, sized] = await Promise.all([read("ListBuckets", { access: "true" }), read("ListBuckets", { sizes: "true", limit: String(PAGE) })]);
   /** @type {Map<string, Bucket>} */
-  const known = new Map([...all, ...sized].map((/** @type {Bucket} */ bucket) => [bucket.id, bucket]));
+  const known = new Map();
+  for (const bucket of [...all, ...sized]) known.set(bucket.id, { ...known.get(bucket.id), ...bucket });
   const buckets = [...known.values()].sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
   let most = PAGE;
   const list = h("div");
@@ -79,6 +82,7 @@ export async function showBuckets(place, session) {
       const name = nameOf(bucket);
       return [
         session.mayBrowse && bucket.globalAliases.length ? h("a", { href: linkTo(name) }, name) : name,
+        tags(bucket.access),
         ...sizeCells(bucket),
         moment(bucket.created),
         h("a", { class: "button quiet", href: `#/settings/${encodeURIComponent(bucket.id)}`, "aria-label": `Settings of ${name}` }, "Settings"),
@@ -89,7 +93,7 @@ export async function showBuckets(place, session) {
       draw();
     });
     list.replaceChildren(
-      found.length ? table("Buckets", ["Name", ">Objects", ">Size", "Made", ""], rows) : h("p", {}, buckets.length ? "No bucket has such a name." : "There are no buckets yet."),
+      found.length ? table("Buckets", ["Name", "Properties", ">Objects", ">Size", "Created", ""], rows) : h("p", {}, buckets.length ? "No bucket has such a name." : "There are no buckets yet."),
       found.length > most ? more : "",
     );
     complete(found.slice(0, most));

@@ -7,12 +7,12 @@ import { moment } from "./format.js";
 /** @typedef {{at: string, kind: "change" | "problem" | "over" | "news", who?: string, what: string}} Event */
 
 /** @type {Record<Event["kind"], string>} */
-const KINDS = { change: "Change", problem: "Problem", over: "Over", news: "News" };
+const KINDS = { change: "Change", problem: "Problem", over: "Resolved", news: "News" };
 
 /** @param {Event} event */
 export function eventText(event) {
-  if (event.kind === "over") return `Over: ${event.what}`;
-  return event.who ? `${event.who}: ${event.what}` : event.what;
+  if (event.kind === "over") return `Resolved: ${event.what}`;
+  return event.who ? `${event.who} ${event.what}.` : event.what;
 }
 
 /** @type {import("./app.js").Page} */
@@ -30,8 +30,8 @@ export async function showEvents(place) {
       const text = eventText(event).toLowerCase();
       return (!kind || event.kind === kind) && wanted.every((word) => text.includes(word));
     };
-    const rows = events.filter(fits).map((event) => [moment(event.at), h("span", { class: `tag ${event.kind}` }, KINDS[event.kind] ?? event.kind), event.who ?? "", event.what]);
-    list.replaceChildren(rows.length ? table("Events", ["When", "Kind", "Who", "What"], rows) : h("p", {}, "No events."));
+    const rows = events.filter(fits).map((event) => [moment(event.at), h("span", { class: `tag ${event.kind}` }, KINDS[event.kind] ?? event.kind), event.who ? eventText(event) : event.what]);
+    list.replaceChildren(rows.length ? table("Events", ["When", "Kind", "Event"], rows) : h("p", {}, "No events."));
   };
   controls.forEach((control) => control.addEventListener("input", draw));
   /** @type {string | undefined} */

@@ -1,16 +1,10 @@
 // Access keys: who may use which buckets.
 
+import { rightsText, tags } from "./access.js";
 import { act, read } from "./api.js";
 import { ask, button, copyable, h, say, show, table } from "./dom.js";
 import { moment } from "./format.js";
 import { clientSettings } from "./clients.js";
-
-/** @typedef {{read: boolean, write: boolean, owner: boolean}} Rights */
-
-/** @param {Rights} rights */
-export function rightsText({ read: reads, write, owner }) {
-  return [reads && "reads", write && "writes", owner && "owns"].filter(Boolean).join(", ") || "nothing";
-}
 
 /**
  * @param {import("./app.js").Session} session
@@ -33,12 +27,13 @@ function showSettings(session, key) {
  * @param {() => unknown} changed
  */
 async function details(session, id, changed) {
-  const key = await read("GetKeyInfo", { id });
+  const key = await read("GetKeyInfo", { id, access: "true" });
   /** @type {any[]} */
-  const buckets = key.buckets;
+  const buckets = key.access;
   const rows = buckets.map((bucket) => {
-    const name = bucket.globalAliases[0] ?? bucket.localAliases[0] ?? bucket.id;
-    return [h("a", { href: `#/settings/${bucket.id}`, onclick: () => dialog.close() }, name), rightsText(bucket.permissions)];
+    const given = key.buckets.find((/** @type {{id: string}} */ other) => other.id === bucket.id);
+    const name = bucket.globalAliases[0] ?? given?.localAliases[0] ?? bucket.id;
+    return [[h("a", { href: `#/settings/${bucket.id}`, onclick: () => dialog.close() }, name), " ", ...tags(bucket.properties)], rightsText(given?.permissions), bucket.summary];
   });
   const secret = async () => showSettings(session, await read("GetKeyInfo", { id, showSecretKey: "true" }));
   const close = async () => {
@@ -67,7 +62,7 @@ async function details(session, id, changed) {
   const dialog = show(
     key.name || id,
     h("dl", {}, h("dt", {}, "Id"), h("dd", {}, h("code", {}, id)), h("dt", {}, "Ends"), h("dd", {}, key.expiration ? moment(key.expiration) : "never"), h("dt", {}, "May make buckets"), h("dd", {}, key.permissions.createBucket ? "yes" : "no")),
-    rows.length ? table("Buckets", ["Bucket", "Rights"], rows) : h("p", {}, "It may use no bucket yet: a bucket's settings say which keys may."),
+    rows.length ? table("Buckets", ["Bucket", "Key rights", "Effective access"], rows) : h("p", {}, "Access: no buckets. Grant access in a bucket's settings."),
     h("div", { class: "row" }, button("Secret and settings for programs", secret, "main"), button("Change", rename), button("Delete", drop, "danger")),
   );
 }

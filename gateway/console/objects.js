@@ -51,7 +51,10 @@ async function details(bucket, key, changed) {
     action: "Make the link",
   }, async ({ seconds }) => {
     const link = await call("share", "POST", { bucket, object: key, seconds: Number(seconds) });
-    show("The link", copyable(link.url, "the link"), h("p", { class: "soft" }, `It ends on ${new Date(link.until).toLocaleString()}, or when the access key “${link.key}” is deleted.`));
+    const { hostname } = new URL(link.url);
+    const isLocal = /^(127(\.\d+){3}|\[::1\]|(.+\.)?localhost)$/.test(hostname);
+    const warning = h("p", { class: "warn" }, `This link names ${hostname}, so it works only on this machine. Set s3_api.public_url in the gateway's configuration to get links for others.`);
+    show("The link", copyable(link.url, "the link"), isLocal && warning, h("p", { class: "soft" }, `It ends on ${new Date(link.until).toLocaleString()}, or when the access key “${link.key}” is deleted.`));
   });
   const dialog = show(
     key.split("/").pop() || key,

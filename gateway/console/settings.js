@@ -4,7 +4,7 @@ import { act, read } from "./api.js";
 import { ask, button, complain, h, input, meter, say, table } from "./dom.js";
 import { count, moment, readSize, size } from "./format.js";
 import { linkTo } from "./buckets.js";
-import { rightsText } from "./keys.js";
+import { rightsText, tags } from "./access.js";
 
 /** Settings with a place of their own on this page. */
 const SHOWN = ["versioning", "website", "snapshots"];
@@ -18,20 +18,28 @@ function section(title, ...content) {
   return h("section", { class: "card" }, h("h2", {}, title), ...content);
 }
 
+/** @param {HTMLElement} card */
+function wide(card) {
+  card.classList.add("wide");
+  return card;
+}
+
 /** @type {import("./app.js").Page} */
 export async function showSettings(place, session, [wanted = ""]) {
   const isId = /^[0-9a-f]{32}$/.test(wanted);
   const content = h("div", { class: "cards" });
   const title = h("h1", {}, wanted);
+  const properties = h("p");
   /** @type {any} */
   let info;
   const id = () => ({ id: info.id });
 
   const reload = async () => {
-    info = await read("GetBucketInfo", isId ? { id: wanted } : { globalAlias: wanted });
+    info = await read("GetBucketInfo", { ...(isId ? { id: wanted } : { globalAlias: wanted }), access: "true" });
     const name = info.globalAliases[0] ?? info.id;
     title.textContent = name;
-    content.replaceChildren(holds(), names(name), keys(), versions(), snapshots(name), web(), others(), end(name));
+    properties.replaceChildren(...tags(info.access));
+    content.replaceChildren(keys(), holds(), names(name), versions(), snapshots(name), web(), others(), end(name));
   };
   const update = async (/** @type {unknown} */ body) => {
     await act("UpdateBucket", body, id());
@@ -86,7 +94,7 @@ export async function showSettings(place, session, [wanted = ""]) {
         { name: "owner", label: "Own: change its settings, too", type: "checkbox", checked: now.owner },
       ];
       if (!key) fields.unshift({ name: "key", label: "Key", required: true, hint: "Its name or id." });
-      ask({ title: key ? `Rights of ${key.name || key.accessKeyId}` : "Let a key in", fields, action: "Save" }, async (values) => {
+      ask({ title: key ? `Rights of ${key.name || key.accessKeyId}` : "Grant access", fields, action: "Save" }, async (values) => {
         const accessKeyId = key?.accessKeyId ?? (await read("GetKeyInfo", { search: values.key ?? "" })).accessKeyId;
         const given = { read: "read" in values, write: "write" in values, owner: "owner" in values };
         const taken = { read: !given.read, write: !given.write, owner: !given.owner };
@@ -95,17 +103,46 @@ export async function showSettings(place, session, [wanted = ""]) {
         await reload();
       });
     };
-    const rows = info.keys.map((/** @type {any} */ key) => [key.name || key.accessKeyId, rightsText(key.permissions), button("Change", change(key), "quiet", { "aria-label": `Change the rights of ${key.name || key.accessKeyId}` })]);
-    return section("Who may use it", rows.length ? table("Keys", ["Key", "Rights", ""], rows) : h("p", {}, "No key yet."), button("Let a key in", change(null)));
+    const { anonymous, otherKeys, error } = info.access;
+    /** @type {[string, import("./access.js").Access][]} */
+    const groups = [["Anonymous", anonymous], ["Any other key", otherKeys]];
+    /** @type {Map<string, any>} */
+    const all = new Map();
+    for (const key of [...info.keys, ...info.access.keys]) all.set(key.accessKeyId, { ...all.get(key.accessKeyId), ...key });
+    const rows = [
+      ...groups.filter(([, access]) => access.grants.length).map(([who, access]) => [h("strong", {}, who), "", access.summary, ""]),
+      ...[...all.values()].map((key) => [
+        [key.name, " ", h("code", { class: "soft" }, key.accessKeyId)],
+        rightsText(key.permissions),
+        key.summary,
+        button("Change", change({ permissions: {}, ...key }), "quiet", { "aria-label": `Change the rights of ${key.name || key.accessKeyId}` }),
+      ]),
+    ];
+    return wide(section(
+      "Access",
+      error && h("p", { class: "bad" }, `The bucket's settings cannot be read, so all requests fail: ${error}`),
+      rows.length ? table("Access", ["Who", "Key rights", "Effective access", ""], rows) : h("p", {}, "No keys."),
+      info.access.publicObjectAcls && h("p", { class: "soft" }, "Single objects can grant more through their own ACLs."),
+      button("Grant access", change(null)),
+    ));
   };
 
   const versions = () => {
     const state = info.settings?.versioning?.Status;
     const set = (/** @type {string} */ Status) => () => update({ settings: { versioning: { Status } } });
+    const { protection, noncurrentDays } = info.access;
+    const confirmSuspension = () => ask({
+      title: "Suspend versioning of a protected bucket?",
+      text: "Its keys can then overwrite or delete new data permanently.",
+      action: "Suspend",
+      kind: "danger",
+    }, set("Suspended"));
     return section(
       "Versions",
       h("p", {}, state === "Enabled" ? "What is replaced or deleted is kept, and can be brought back." : state ? "Earlier versions are kept, new ones are not." : "What is replaced or deleted is gone."),
-      state === "Enabled" ? button("Keep no new ones", set("Suspended")) : button("Keep versions", set("Enabled"), "main"),
+      protection === "enabled" && h("p", {}, `Protected: keys cannot delete versions.${noncurrentDays ? ` Old versions expire after ${count(noncurrentDays, "day")}.` : ""}`),
+      protection === "suspended" && h("p", { class: "warn" }, "Not protected while versioning is suspended: new data can be overwritten or deleted permanently."),
+      state === "Enabled" ? button("Suspend versioning", protection === "enabled" ? confirmSuspension : set("Suspended")) : button("Keep versions", set("Enabled"), "main"),
     );
   };
 
@@ -168,25 +205,27 @@ export async function showSettings(place, session, [wanted = ""]) {
     const form = h("form");
     const known = [...new Set([...OTHERS, ...Object.keys(info.settings ?? {}).filter((name) => !SHOWN.includes(name))])];
     const choice = input({ name: "setting", label: "Setting", options: known.map((name) => [name, name + (info.settings?.[name] ? " (set)" : "")]) });
-    const text = input({ name: "value", label: "Its value, in JSON with the names of S3's XML", type: "area", hint: "Empty: it is not set." });
+    const text = input({ name: "value", label: "Its value: JSON as the AWS CLI takes it, or S3's XML", type: "area", hint: "Empty: it is not set." });
     const [select, area] = [choice.querySelector("select"), text.querySelector("textarea")];
     const draw = () => {
       const value = info.settings?.[select?.value ?? ""];
-      if (area) area.value = value ? JSON.stringify(value, null, 2) : "";
+      if (area) area.value = value?.Policy ?? (value ? JSON.stringify(value, null, 2) : "");
     };
     select?.addEventListener("change", draw);
     draw();
     form.addEventListener("submit", (event) => {
       event.preventDefault();
       try {
-        const value = area?.value.trim() ? JSON.parse(area.value) : null;
+        const typed = area?.value.trim() ?? "";
+        const isText = select?.value === "policy" || typed.startsWith("<");
+        const value = typed ? (isText ? typed : JSON.parse(typed)) : null;
         update({ settings: { [select?.value ?? ""]: value } }).catch(complain);
       } catch (error) {
         complain(error);
       }
     });
     form.append(choice, text, h("button", { type: "submit" }, "Save"));
-    return section("Policy, CORS, lifecycle and more", h("details", {}, h("summary", {}, "Edit"), form));
+    return wide(section("Policy, CORS, lifecycle and more", h("details", {}, h("summary", {}, "Edit"), form)));
   };
 
   const end = (/** @type {string} */ name) => {
@@ -199,5 +238,5 @@ export async function showSettings(place, session, [wanted = ""]) {
   };
 
   await reload();
-  place.append(h("nav", { "aria-label": "Above", class: "crumbs" }, h("a", { href: "#/buckets" }, "Buckets")), title, content);
+  place.append(h("nav", { "aria-label": "Above", class: "crumbs" }, h("a", { href: "#/buckets" }, "Buckets")), title, properties, content);
 }

@@ -3,7 +3,7 @@
 //! A denial by the policy counts more than anything; otherwise one permission is enough, wherever it stands. Whoever owns a
 //! bucket can always change its policy, or nobody could mend one that shuts everybody out.
 
-use hayloft_common::policy::{Evaluation, Policy, Verdict, Wish};
+use hayloft_common::policy::{Evaluation, Policy, Region, Verdict, Wish};
 use hayloft_common::schema::setting::{
     AccessList, Acl, BucketPolicy, ObjectOwnership, OwnershipControls, Permission, PublicAccessBlock, Setting,
 };
@@ -62,6 +62,14 @@ pub enum Answer {
     IfNew,
 }
 
+/// What allows a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    KeyRights,
+    Policy,
+    BucketAcl,
+}
+
 /// Why an ACL is not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AclRefusal {
@@ -88,38 +96,44 @@ impl Rules {
         })
     }
 
-    /// Whether the caller may do as he wishes. `given`: the rights of his key; `is_enough`: whether they cover this.
+    /// Decides one action, and says what allows it. `given`: the rights of the key; `is_enough`: whether they cover the action.
     pub fn ask(
         &self,
         wish: &Wish<'_>,
         given: Permissions,
         is_enough: bool,
         request: &Evaluation<'_>,
-    ) -> Answer {
+    ) -> (Answer, Option<Basis>) {
+        let allowed = |basis| (Answer::Yes, Some(basis));
         if given.owner && MENDING.contains(&wish.action) {
-            return Answer::Yes;
+            return allowed(Basis::KeyRights);
         }
         let verdict = self
             .policy
             .as_ref()
             .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), wish, request));
         match verdict {
-            Verdict::Denied => return Answer::No,
-            _ if is_enough => return Answer::Yes,
-            Verdict::Allowed if !self.is_restricted(given) => return Answer::Yes,
+            Verdict::Denied => return (Answer::No, None),
+            _ if is_enough => return allowed(Basis::KeyRights),
+            Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
             Verdict::Allowed | Verdict::Silent => {}
         }
         let of_bucket = OF_BUCKETS.iter().find(|(action, _)| *action == wish.action);
         if self.without_acls {
-            Answer::No
+            (Answer::No, None)
         } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, wish.key)) {
-            Answer::Yes
+            allowed(Basis::BucketAcl)
         } else if OF_OBJECTS.contains(&wish.action) && (wish.key.is_some() || !self.block.ignore_public_acls)
         {
-            Answer::AskObject
+            (Answer::AskObject, None)
         } else {
-            Answer::No
+            (Answer::No, None)
         }
+    }
+
+    /// The sets of objects for which [`Rules::ask`] may answer differently.
+    pub fn regions(&self, wish: &Wish<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
+        self.policy.as_ref().map(|policy| policy.regions(wish, request, limit)).unwrap_or_default()
     }
 
     /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
@@ -214,7 +228,7 @@ mod tests {
         object: Option<&str>,
     ) -> Answer {
         let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        rules.ask(&Wish { key, action, object }, given, is_enough, &Evaluation::new(&Nothing, MAX_STEPS))
+        rules.ask(&Wish { key, action, object }, given, is_enough, &Evaluation::new(&Nothing, MAX_STEPS)).0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {

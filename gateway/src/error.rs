@@ -3,7 +3,6 @@
 
 use crate::blocks::body::BodyError;
 use crate::blocks::checksum::ChecksumAlgorithm;
-use crate::control::types::Right;
 
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -12,8 +11,8 @@ pub enum DomainError {
     NoSuchKeyId { id: String },
     #[error("access key {id} exists already")]
     KeyExists { id: String },
-    #[error("the access key has no right to {need:?} on bucket {bucket}")]
-    AccessDenied { bucket: String, need: Right },
+    #[error("{action} is not allowed on bucket {bucket}: check the key's rights and the bucket's policy")]
+    AccessDenied { bucket: String, action: &'static str },
     #[error("the access key may not create buckets")]
     MayNotCreateBucket,
 

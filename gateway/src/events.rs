@@ -14,7 +14,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Context;
 use hayloft_proto::admin::{Event, EventKind, EventList};
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// The bucket. Ids of others are random.
@@ -96,22 +96,46 @@ impl Events {
         Ok(())
     }
 
-    /// The newest, or those before the place where an earlier list ended.
+    /// The newest, or those from the position where an earlier list ended; in descending order of time.
+    ///
+    /// An event's position is its time and its mark. That is also its key, except for observations, which are all stored at the
+    /// start of their minute. So those of the minute in which the page ends are read separately.
     pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
-        let search = K2vSearch {
-            partition_key: PARTITION.into(),
-            start: before.map(str::to_owned),
-            limit: Some(limit.max(1)),
-            reverse: true,
-            ..K2vSearch::default()
-        };
-        let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
-        let Some(page) = pages.get().first() else { return Ok(EventList::default()) };
-        // Of what several gateways wrote, one is enough. What a later version wrote otherwise is passed over.
-        let read = |item: &hayloft_common::k2v::Item| {
-            item.values().into_iter().flatten().find_map(|json| serde_json::from_slice(json).ok())
-        };
-        let events = page.items.iter().filter_map(|(_, item)| read(item)).collect();
-        Ok(EventList { events, next: page.next.clone() })
+        let limit = limit.max(1);
+        let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };
+        let mut found = BTreeMap::new();
+        let page = K2vSearch { start: before.map(str::to_owned), limit: Some(limit), ..all.clone() };
+        let unread = read_into(&mut found, items, page).await?;
+        if let Some(minute) = unread.as_deref().and_then(|key| key.get(.."2030-01-01T00:00:".len())) {
+            read_into(&mut found, items, K2vSearch { prefix: Some(format!("{minute}00.000Z")), ..all })
+                .await?;
+        }
+        let mut page = found.into_iter().rev().filter(|(position, _)| {
+            before.is_none_or(|before| position.as_str() <= before)
+                && unread.as_ref().is_none_or(|unread| position > unread)
+        });
+        let events = page.by_ref().take(limit).map(|(_, event)| event).collect();
+        let next = page.next().map(|(position, _)| position);
+        Ok(EventList { events, next: next.or(unread) })
     }
+}
+
+/// Adds the events of one search by their positions. Returns the first key that was not read.
+async fn read_into(
+    found: &mut BTreeMap<String, Event>,
+    items: &Items,
+    search: K2vSearch,
+) -> ItemResult<Option<String>> {
+    let pages = items.read_batch(&Bucket::system(HOME), &[search]).await?;
+    let Some(page) = pages.get().first() else { return Ok(None) };
+    for (key, item) in &page.items {
+        // Several gateways may have written one event: the earliest counts. Forms of later releases are skipped.
+        let written =
+            item.values().into_iter().flatten().filter_map(|json| serde_json::from_slice(json).ok());
+        if let Some(event) = written.min_by(|a: &Event, b| a.at.cmp(&b.at)) {
+            let mark = key.rsplit(' ').next().unwrap_or_default();
+            found.insert(format!("{} {mark}", event.at), event);
+        }
+    }
+    Ok(page.next.clone())
 }

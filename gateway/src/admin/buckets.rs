@@ -1,7 +1,8 @@
 //! Buckets, their names, and who may use them.
 
 use super::keys::{paged, permissions};
-use super::{Admin, AdminError, Call};
+use super::search::ambiguous;
+use super::{Admin, AdminError, Call, access, aws_json};
 use crate::domain::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
 use crate::limits::{CONTROL_TOLD, FAN_OUT};
@@ -49,6 +50,7 @@ impl Admin {
             let BucketCounters { objects, bytes, .. } = *sizes.get(i)?;
             Some(BucketSize { objects, bytes, quotas: shown_quotas(row) })
         };
+        let mut settings = if access::is_requested(call) { Some(self.all_settings().await?) } else { None };
         let items = buckets.iter().enumerate().map(|(i, row)| BucketListItem {
             id: row.id,
             created: date::iso(row.created_ms),
@@ -64,6 +66,7 @@ impl Admin {
                 })
                 .collect(),
             size: size(i, row),
+            access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
         });
         Ok(items.collect())
     }
@@ -84,7 +87,11 @@ impl Admin {
             (None, None, Some(text)) => self.find_bucket(text).await?,
             _ => return Err(AdminError::bad("give one of `id`, `globalAlias` and `search`")),
         };
-        self.shown_bucket(id).await
+        let mut info = self.shown_bucket(id).await?;
+        if access::is_requested(call) {
+            info.access = Some(self.bucket_access(id).await?);
+        }
+        Ok(info)
     }
 
     async fn bucket_named(&self, name: &str) -> Result<BucketId, AdminError> {
@@ -100,11 +107,14 @@ impl Admin {
             return Ok(row.id);
         }
         let found: Vec<&BucketRow> =
-            buckets.iter().filter(|row| row.id.to_string().starts_with(text)).collect();
+            buckets.iter().filter(|row| !text.is_empty() && row.id.to_string().starts_with(text)).collect();
         match found[..] {
             [one] => Ok(one.id),
             [] => Err(no_such_bucket(text)),
-            _ => Err(AdminError::bad(format!("{} buckets match `{text}`: give more of it", found.len()))),
+            _ => {
+                let found = found.iter().map(|row| (row.id.to_string(), row.names().join(", ")));
+                Err(ambiguous("buckets", text, found.collect()))
+            }
         }
     }
 
@@ -141,6 +151,7 @@ impl Admin {
             quotas: shown_quotas(&row),
             monotonic_reads: row.monotonic_reads.value,
             settings,
+            access: None,
             items: items.map(|items| items.entries),
             item_bytes: items.map(|items| items.bytes),
             objects: counters.objects,
@@ -199,7 +210,7 @@ impl Admin {
         self.shown_bucket(id).await
     }
 
-    /// Sets a setting, given as JSON or as a text with S3's XML; `null` deletes it.
+    /// Sets a setting, given as JSON (stored form or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
     async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> Result<(), AdminError> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
@@ -214,7 +225,12 @@ impl Admin {
                 let document = encode_setting(xml.as_bytes(), kind);
                 Some(document.map_err(|e| AdminError::bad(format!("`{name}`: {}", e.message)))?)
             }
-            value => Some(kind.encode_json(value.to_string().as_bytes()).map_err(refused)?),
+            value => {
+                let names = self.gateway.control.bucket_row(id).await?.names();
+                let value = aws_json::to_stored_form(kind, value.clone(), &names)
+                    .map_err(|why| refused(Refusal::Malformed(why)))?;
+                Some(kind.encode_json(value.to_string().as_bytes()).map_err(refused)?)
+            }
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
         if kind.number == Versioning::NUMBER {

@@ -1,8 +1,9 @@
 //! Access keys.
 
 use super::delegation::KEY_SECRETS;
+use super::search::find_one;
 use super::state::Holder;
-use super::{Admin, AdminError, Call};
+use super::{Admin, AdminError, Call, access};
 use crate::domain::{KeyChange, NewKey};
 use crate::http::date;
 use hayloft_common::id::BucketId;
@@ -44,22 +45,18 @@ impl Admin {
             _ => return Err(AdminError::bad("give either `id` or `search`")),
         };
         let row = self.gateway.control.key_info(&id).await?;
-        self.shown_key(&row, show).await
+        let mut info = self.shown_key(&row, show).await?;
+        if access::is_requested(call) {
+            info.access = Some(self.key_access(KeyRow::clone(&row)).await?);
+        }
+        Ok(info)
     }
 
-    /// The one key whose id begins with `text` or whose name contains it.
     async fn find_key(&self, text: &str) -> Result<KeyId, AdminError> {
         let keys = self.gateway.control.list_keys().await?;
-        if let Some(exact) = keys.iter().find(|k| k.id.0 == text || k.name.value == text) {
-            return Ok(exact.id.clone());
-        }
-        let found: Vec<&KeyRow> =
-            keys.iter().filter(|k| k.id.0.starts_with(text) || k.name.value.contains(text)).collect();
-        match found[..] {
-            [one] => Ok(one.id.clone()),
-            [] => Err(AdminError::not_found("NoSuchAccessKey", format!("no key matches `{text}`"))),
-            _ => Err(AdminError::bad(format!("{} keys match `{text}`: give more of it", found.len()))),
-        }
+        let found = find_one("keys", text, &keys, |key| (key.id.to_string(), key.name.value.clone()))?;
+        let none = || AdminError::not_found("NoSuchAccessKey", format!("no key matches `{text}`"));
+        found.map(|key| key.id.clone()).ok_or_else(none)
     }
 
     pub(super) async fn create_key(
@@ -159,6 +156,7 @@ impl Admin {
             expired: self.gateway.control.is_expired(row),
             permissions: KeyPermissions { create_bucket: row.create_bucket.value },
             buckets: entries.into_values().collect(),
+            access: None,
         })
     }
 }

@@ -3,7 +3,10 @@
 //! Its shapes are `proto::admin`'s. Every answer of 400 or more has a JSON body that says what is wrong. This is the
 //! one API that looks at nodes, through [`crate::layout`] and the membership; keys and buckets go through the domain.
 
+mod access;
+mod aws_json;
 mod buckets;
+mod changes;
 mod check;
 mod cluster;
 mod delegation;
@@ -16,6 +19,7 @@ mod node;
 mod objects;
 mod operate;
 mod origins;
+mod search;
 mod state;
 mod strict;
 mod tokens;
@@ -123,8 +127,10 @@ impl From<DomainError> for AdminError {
             E::NoSuchKeyId { .. } => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             E::NoSuchBucket { .. } => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::KeyExists { .. } => (StatusCode::CONFLICT, "KeyAlreadyExists"),
-            E::BucketAlreadyExists { .. } | E::BucketAlreadyOwnedByYou { .. } => {
-                (StatusCode::CONFLICT, "BucketAlreadyExists")
+            // The domain's words are for an access key; an operator owns no bucket.
+            E::BucketAlreadyExists { name } | E::BucketAlreadyOwnedByYou { name } => {
+                let text = format!("a bucket named `{name}` already exists: use it, or choose another name");
+                return Self::new(StatusCode::CONFLICT, "BucketAlreadyExists", text);
             }
             E::BucketState { .. } | E::Locked { .. } => (StatusCode::CONFLICT, "Conflict"),
             E::QuotaExceeded { .. } => (StatusCode::CONFLICT, "QuotaExceeded"),
@@ -283,7 +289,6 @@ impl Admin {
         let only_known = strict::wants_only_known(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, holder };
-        // What is deleted has no name afterwards.
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
         if let Some(what) = change {

@@ -10,8 +10,8 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Snapshots};
 use hayloft_common::schema::{BlockEntry, ObjectData};
 use hayloft_proto::admin::{
-    BucketSnapshot, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot, RestoreObjects,
-    RestoredObjects, ScheduleBucketSnapshots,
+    BucketSnapshot, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot, DeletedObjects,
+    RestoreObjects, RestoredObjects, ScheduleBucketSnapshots,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -32,7 +32,21 @@ impl Admin {
         let bucket = self.stored_bucket(bucket_id).await?;
         let restore = Restore { prefix, at_ms, exact, dry_run, after };
         let done = self.gateway.objects.restore(&bucket, &restore).await?;
-        Ok(RestoredObjects { restored: done.objects, removed: done.removed, next: done.next })
+        let deletions = done.still_deleted_ms.iter().copied();
+        let still_deleted =
+            deletions.clone().min().zip(deletions.max()).map(|(first, last)| DeletedObjects {
+                count: done.still_deleted_ms.len() as u64,
+                first: date::iso(first),
+                last: date::iso(last),
+            });
+        let at = Some(date::iso(at_ms));
+        Ok(RestoredObjects {
+            restored: done.objects,
+            removed: done.removed,
+            at,
+            still_deleted,
+            next: done.next,
+        })
     }
 
     /// A moment in the words of people: a date, or how long ago.

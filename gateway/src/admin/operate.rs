@@ -1,5 +1,6 @@
 //! What concerns single nodes: passed on to them, all at once, and their answers gathered.
 
+use super::search::ambiguous;
 use super::{Admin, AdminError, Call};
 use crate::domain::PurgedVersion;
 use hayloft_common::hash::Hash;
@@ -21,19 +22,24 @@ const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
 /// Whom `?node=` names.
 pub(super) enum Named {
-    /// `self`: the gateway that is asked.
+    /// The gateway that is asked.
     Gateway,
     Nodes(Vec<NodeId>),
 }
 
 impl Admin {
-    /// As [`Admin::nodes`], for what a gateway can say of itself.
+    /// As [`Admin::nodes`], for what a gateway can also say of itself. `self` is the gateway only while no storage node answers:
+    /// clients pass the id on to other endpoints and other gateways, and only a storage node's is valid in all of them.
     pub(super) fn named(&self, call: &Call) -> Result<Named, AdminError> {
-        if call.query.get("node") == Some("self") {
-            Ok(Named::Gateway)
-        } else {
-            self.nodes(call).map(Named::Nodes)
+        match (call.query.get("node"), self.nodes(call)) {
+            (Some(wanted), _) if self.is_own_id(wanted) => Ok(Named::Gateway),
+            (Some("self"), Err(_)) => Ok(Named::Gateway),
+            (_, nodes) => nodes.map(Named::Nodes),
         }
+    }
+
+    fn is_own_id(&self, text: &str) -> bool {
+        text.parse::<NodeId>().is_ok_and(|id| id == self.membership.cluster().pool().local_id())
     }
 
     /// The nodes that `?node=` names: an id or its beginning, a hostname, or `*` (also if it is left out) for all of
@@ -52,7 +58,7 @@ impl Admin {
                 known.retain(|node, _| members.contains(node) || cluster.pool().peer_stats(*node).connected);
                 return Ok(known.into_keys().collect());
             }
-            Some("self") => {
+            Some(wanted) if wanted == "self" || self.is_own_id(wanted) => {
                 let pool = self.membership.cluster().pool();
                 let up = known.into_keys().filter(|node| pool.peer_stats(*node).connected);
                 let nearest = up.min_by_key(|node| pool.peer_stats(*node).srtt);
@@ -66,7 +72,10 @@ impl Admin {
         match found.len() {
             1 => Ok(found),
             0 => Err(AdminError::not_found("NoSuchNode", format!("no storage node {wanted} is known"))),
-            _ => Err(AdminError::bad(format!("{wanted} names {} nodes: give more of the id", found.len()))),
+            _ => {
+                let found = known.iter().filter(hit).map(|(id, host)| (id.to_string(), host.clone()));
+                Err(ambiguous("nodes", wanted, found.collect()))
+            }
         }
     }
 
@@ -165,6 +174,9 @@ impl Admin {
         let name = variable.clone();
         let chosen = move |mut variables: wire::Variables| {
             variables.values.retain(|known, _| *known == name);
+            // `{variable, value}` is the shape of API v2; the entry under the variable's own name is that of release 0.2.
+            let value = variables.values.get(&name).cloned().unwrap_or_default();
+            variables.values.extend([("variable".to_owned(), name.clone()), ("value".to_owned(), value)]);
             variables.values
         };
         self.ask(call, wire::SetVariable { name: variable, value }, DEADLINE, chosen).await

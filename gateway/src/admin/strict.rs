@@ -79,8 +79,16 @@ fn leave_out(value: &mut Value, names: &[&str]) {
 pub(super) fn leave_out_ours(endpoint: Endpoint, response: &mut Response<ResponseBody>) {
     let names = ours(endpoint);
     let ResponseBody::Full(text) = response.body() else { return };
-    if let (false, Ok(mut value)) = (names.is_empty(), serde_json::from_slice::<Value>(text)) {
+    let is_variable = endpoint == Endpoint::SetWorkerVariable;
+    if (is_variable || !names.is_empty())
+        && let Ok(mut value) = serde_json::from_slice::<Value>(text)
+    {
         leave_out(&mut value, names);
+        if let Some(nodes) = value.get_mut("success").and_then(Value::as_object_mut).filter(|_| is_variable) {
+            for fields in nodes.values_mut().filter_map(Value::as_object_mut) {
+                fields.retain(|name, _| name == "variable" || name == "value");
+            }
+        }
         *response.body_mut() = ResponseBody::from(value.to_string());
     }
 }

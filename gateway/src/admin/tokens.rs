@@ -1,6 +1,7 @@
 //! Who may use the interface: the master token of the configuration, and tokens made here, each for some endpoints.
 
 use super::delegation::{KEY_SECRETS, METRICS};
+use super::search::find_one;
 use super::state::Holder;
 use super::{Admin, AdminError, Call};
 use crate::domain::TokenChange;
@@ -106,17 +107,8 @@ impl Admin {
             (Some(id), None) => Ok(self.shown_token(&*self.token_row(id).await?)),
             (None, Some(text)) => {
                 let rows = self.gateway.control.list_admin_tokens().await?;
-                let is_meant =
-                    |row: &&AdminTokenRow| row.id.starts_with(text) || row.name.value.contains(text);
-                let found: Vec<&AdminTokenRow> = rows.iter().filter(is_meant).collect();
-                match found[..] {
-                    [one] => Ok(self.shown_token(one)),
-                    [] => Err(no_such_token(text)),
-                    _ => Err(AdminError::bad(format!(
-                        "{} tokens match `{text}`: give more of it",
-                        found.len()
-                    ))),
-                }
+                let found = find_one("tokens", text, &rows, |row| (row.id.clone(), row.name.value.clone()))?;
+                found.map(|row| self.shown_token(row)).ok_or_else(|| no_such_token(text))
             }
             _ => Err(AdminError::bad("give either `id` or `search`")),
         }

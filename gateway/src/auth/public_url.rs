@@ -19,4 +19,29 @@ impl PublicUrl {
         let path = path.trim_end_matches('/').to_owned();
         (!host.is_empty()).then(|| Self { scheme: scheme.to_ascii_lowercase(), host: host.to_owned(), path })
     }
+
+    /// As a browser sends it, so that a signature over the host holds: in lower case, and without the scheme's default port.
+    #[must_use]
+    pub fn normalized(self) -> Self {
+        let default_port = if self.scheme == "https" { ":443" } else { ":80" };
+        let host = self.host.strip_suffix(default_port).unwrap_or(&self.host).to_ascii_lowercase();
+        Self { host, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_port_is_left_out() {
+        for (url, host) in [
+            ("https://S3.example.org:443", "s3.example.org"),
+            ("http://[::1]:80/s3", "[::1]"),
+            ("http://a:443", "a:443"),
+            ("https://a:8443", "a:8443"),
+        ] {
+            assert_eq!(PublicUrl::parse(url).unwrap().normalized().host, host);
+        }
+    }
 }

@@ -18,6 +18,7 @@ use async_trait::async_trait;
 use hayloft_common::schema::{KeyId, KeyRow};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, DATE};
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
@@ -410,7 +411,7 @@ fn check_signature(
         Some(in_query) => in_query,
         None => "UNSIGNED-PAYLOAD",
     };
-    let sign_as = |request, form| -> Result<Signed, AuthError> {
+    let sign_as = |request: Signable<'_>, form| -> Result<Signed, AuthError> {
         let canonical = canonical::canonical_request(request, form, &signed_headers, stated_hash)
             .map_err(|missing| AuthError::SignedHeaderMissing(missing.0))?;
         Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
@@ -427,7 +428,10 @@ fn check_signature(
             return Ok(());
         }
     }
-    if let Some(PublicUrl { host, path, .. }) = &config.public {
+    // Browsers and most SDKs leave out a default port that the configuration spells out.
+    let normalized = config.public.iter().map(|url| Cow::Owned(url.clone().normalized()));
+    for url in config.public.iter().map(Cow::Borrowed).chain(normalized) {
+        let PublicUrl { host, path, .. } = &*url;
         // What a proxy made of it was signed otherwise.
         let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
         let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };

@@ -1,7 +1,7 @@
 //! The decision itself, from the session policy and the bucket's rules. No I/O.
 
 use super::request::{AccessRequest, Action, Values};
-use crate::access::Answer;
+use crate::access::{Answer, Basis};
 use crate::auth::session::Narrowed;
 use crate::domain::Standing;
 use hayloft_common::policy::{Evaluation, Fact, Verdict, Wish};
@@ -13,7 +13,7 @@ pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Ans
         let evaluation = Evaluation::new(&values, request.max_steps);
         let mut combined = Answer::Yes;
         for action in std::iter::once(&request.action).chain(&request.further_actions) {
-            match action_within(standing, request, *action, request.object.as_deref(), &evaluation) {
+            match action_within(standing, request, *action, request.object.as_deref(), &evaluation).0 {
                 Answer::No => return Err(*action),
                 Answer::Yes => {}
                 answer => combined = answer,
@@ -32,7 +32,7 @@ pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Ans
 /// Whether one more action would be allowed, on an object or on the bucket.
 pub(super) fn allows(standing: &Standing, values: Values<'_>, action: Action, object: Option<&str>) -> bool {
     let evaluation = Evaluation::new(&values, values.request.max_steps);
-    action_within(standing, values.request, action, object, &evaluation) == Answer::Yes
+    action_within(standing, values.request, action, object, &evaluation).0 == Answer::Yes
 }
 
 /// Whether anything could allow the action, whatever the object and the condition values are.
@@ -47,15 +47,15 @@ pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy
     request.requester.caller.session.as_deref().and_then(Narrowed::policy)
 }
 
-fn action_within(
+pub(super) fn action_within(
     standing: &Standing,
     request: &AccessRequest,
     action: Action,
     object: Option<&str>,
     evaluation: &Evaluation<'_>,
-) -> Answer {
+) -> (Answer, Option<Basis>) {
     if request.requester.is_operator() {
-        return Answer::Yes;
+        return (Answer::Yes, None);
     }
     let wish = Wish { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
@@ -66,7 +66,7 @@ fn action_within(
         if policy.evaluate(called, &wish, evaluation) != Verdict::Allowed
             || names(standing, request).any(is_denied)
         {
-            return Answer::No;
+            return (Answer::No, None);
         }
     }
     let is_upload = request.action.name == "s3:PutObject";
@@ -77,7 +77,7 @@ fn action_within(
     let is_given = action.right.is_in(standing.given) || is_part_of_write;
     match standing.rules.ask(&wish, standing.given, is_given, evaluation) {
         // The ACL of the object that an upload replaces has no say about the new one.
-        Answer::AskObject if is_upload => Answer::No,
+        (Answer::AskObject, _) if is_upload => (Answer::No, None),
         answer => answer,
     }
 }

@@ -8,6 +8,7 @@
 //! both are read again first. An anonymous request is, because anybody could cause quorum reads otherwise.
 
 mod decide;
+pub mod effective;
 mod request;
 
 pub use request::{AccessRequest, Action, Requester};
@@ -39,7 +40,7 @@ pub enum NotAuthorized {
 impl From<NotAuthorized> for DomainError {
     fn from(error: NotAuthorized) -> Self {
         match error {
-            NotAuthorized::Denied { bucket, action } => Self::AccessDenied { bucket, need: action.right },
+            NotAuthorized::Denied { bucket, action } => Self::AccessDenied { bucket, action: action.name },
             NotAuthorized::Failed(error) => error,
         }
     }

@@ -5,8 +5,10 @@ use crate::domain::{Right, VersionName};
 use crate::http::date;
 use crate::http::server::RequestInfo;
 use hayloft_common::policy::{ACCOUNT, Fact, Facts, MAX_STEPS, arn_of_key};
+use hayloft_common::schema::KeyRow;
 use http::{HeaderMap, HeaderValue, header};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// An action in the language of policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +42,20 @@ impl Requester {
             tls_version: info.tls_version,
             referer: headers.get(header::REFERER).cloned(),
             user_agent: headers.get(header::USER_AGENT).cloned(),
+        }
+    }
+
+    /// A caller of whom only the key is known, for reports.
+    pub(super) fn imagined(key: Option<Arc<KeyRow>>) -> Self {
+        let caller = Caller { key, ..Caller::stranger() };
+        Self {
+            caller,
+            now_secs: 0,
+            address: None,
+            tls: false,
+            tls_version: None,
+            referer: None,
+            user_agent: None,
         }
     }
 

@@ -380,14 +380,15 @@ impl Console {
 
     /// The S3 port as the browser's machine would call it.
     fn s3_url(&self, parts: &Parts, tls: bool) -> PublicUrl {
-        self.place.public.clone().unwrap_or_else(|| {
+        let url = self.place.public.clone().unwrap_or_else(|| {
             let host = host_of(parts);
             PublicUrl {
                 scheme: if self.place.tls || tls { "https" } else { "http" }.to_owned(),
                 host: format!("{}:{}", vhost::without_port(&host), self.place.port),
                 path: String::new(),
             }
-        })
+        });
+        url.normalized()
     }
 
     fn describe(&self, user: Option<&User>, parts: &Parts, info: &RequestInfo) -> Value {

@@ -21,9 +21,9 @@ macro_rules! files {
 const INDEX: &str = include_str!("../../console/index.html");
 const FILES: [(&str, &str); FILE_COUNT] = files! {
     "style.css" "app.js" "api.js" "dom.js" "format.js" "overview.js" "cluster.js" "layout.js" "buckets.js" "objects.js"
-    "upload.js" "versions.js" "settings.js" "keys.js" "work.js" "events.js" "clients.js"
+    "upload.js" "versions.js" "settings.js" "keys.js" "work.js" "events.js" "clients.js" "access.js" "tokens.js"
 };
-const FILE_COUNT: usize = 17;
+const FILE_COUNT: usize = 19;
 /// In the index, for where the other files are.
 const PLACE: &str = "{files}";
 

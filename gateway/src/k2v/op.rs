@@ -214,7 +214,7 @@ impl Call<'_> {
         let delete = Operation::DeleteItem.action();
         if items.iter().any(json::BatchItem::is_deletion) && !request.permit.allows(delete) {
             return Err(
-                DomainError::AccessDenied { bucket: self.bucket.name.clone(), need: delete.right }.into()
+                DomainError::AccessDenied { bucket: self.bucket.name.clone(), action: delete.name }.into()
             );
         }
         let inserts = items

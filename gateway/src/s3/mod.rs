@@ -152,7 +152,7 @@ impl Api for S3 {
                 let without_key =
                     if requester.is_operator() { "the operator" } else { "an anonymous caller" };
                 let who = requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
-                (who, format!("{} {}", operation.name, request.bucket))
+                (who, operation.describe_change(&request.bucket))
             });
             let response = op::run(self.gateway.clone(), self.config.clone(), request, &row.function).await?;
             if let Some((who, what)) = change {

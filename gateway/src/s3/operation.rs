@@ -68,6 +68,17 @@ impl Operation {
         self.level == Level::Bucket && ["PUT", "DELETE"].contains(&self.method)
     }
 
+    /// For the event log: what an operation that changes a bucket did, as a sentence without its subject.
+    pub fn describe_change(&self, bucket: &str) -> String {
+        let verb = match (self.name, self.method) {
+            ("CreateBucket", _) => "created",
+            ("DeleteBucket", _) => "deleted",
+            (_, "DELETE") => "removed a setting of",
+            _ => "changed a setting of",
+        };
+        format!("{verb} the bucket \"{bucket}\" with {}", self.name)
+    }
+
     /// Whether a write of objects makes one, or only prepares that.
     pub fn creates(&self) -> Option<bool> {
         let prepares = ["CreateMultipartUpload", "UploadPart", "UploadPartCopy"];

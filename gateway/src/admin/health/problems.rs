@@ -4,7 +4,7 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, is_writable};
-use hayloft_common::config::size::human_size;
+use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
@@ -136,7 +136,7 @@ fn clock(name: &str, ahead_ms: i64) -> Option<Problem> {
     let offset = Duration::from_millis(ahead_ms.unsigned_abs());
     let side = if ahead_ms > 0 { "ahead" } else { "behind" };
     (offset > MAX_CLOCK_OFFSET).then(|| {
-        let what = format!("Storage node {name}: its clock is {} {side}.", span(offset));
+        let what = format!("Storage node {name}: its clock is {} {side}.", human_duration(offset));
         problem(what, "Run a time service on it, such as systemd-timesyncd or chrony.")
     })
 }
@@ -145,20 +145,11 @@ fn certificate(secs_left: i64) -> Option<Problem> {
     let what = match u64::try_from(secs_left).map(Duration::from_secs) {
         Err(_) => "The certificate of this gateway has expired.".to_owned(),
         Ok(left) if left < RENEW_CERTIFICATE => {
-            format!("The certificate of this gateway expires in {}.", span(left))
+            format!("The certificate of this gateway expires in {}.", human_duration(left))
         }
         Ok(_) => return None,
     };
     Some(problem(what, "Renew it. The gateway reloads the files by itself."))
-}
-
-fn span(time: Duration) -> String {
-    match time.as_secs() {
-        secs if secs < 2 * 3600 => format!("{} min", secs / 60),
-        secs if secs < 2 * 86_400 => format!("{} h", secs / 3600),
-        secs if secs < 2 * 365 * 86_400 => format!("{} days", secs / 86_400),
-        secs => format!("{} years", secs / (365 * 86_400)),
-    }
 }
 
 #[cfg(test)]
@@ -173,6 +164,5 @@ mod tests {
         assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
         assert_eq!(low_space(gib / 10, gib), None);
         assert_eq!(low_space(20 * gib, 20_000 * gib), None);
-        assert_eq!(span(Duration::from_hours(30 * 365 * 24)), "30 years");
     }
 }

@@ -1,0 +1,115 @@
+//! Bucket settings in the JSON of the AWS CLI, converted to the stored form, whose fields are the elements of S3's XML.
+//!
+//! A document in the stored form passes unchanged. So does whatever is not recognized: the setting's parser then refuses it by name.
+
+use hayloft_common::policy::Policy;
+use hayloft_common::schema::setting::Kind;
+use serde_json::{Value, json};
+
+/// Fields that the AWS CLI names differently from the XML, in any setting and at any depth.
+const RENAMED: [(&str, &str); 10] = [
+    ("CORSRules", "CORSRule"),
+    ("AllowedOrigins", "AllowedOrigin"),
+    ("AllowedMethods", "AllowedMethod"),
+    ("AllowedHeaders", "AllowedHeader"),
+    ("ExposeHeaders", "ExposeHeader"),
+    ("Rules", "Rule"),
+    ("Tags", "Tag"),
+    ("Transitions", "Transition"),
+    ("NoncurrentVersionTransitions", "NoncurrentVersionTransition"),
+    ("MFADelete", "MfaDelete"),
+];
+
+/// `names`: the bucket's global aliases. The error says what is wrong with the document.
+pub(super) fn to_stored_form(kind: &Kind, mut value: Value, names: &[String]) -> Result<Value, String> {
+    if kind.name == "policy" {
+        return policy(value, names);
+    }
+    // The `get-` commands wrap some documents in their root element.
+    if let Some(fields) = value.as_object_mut().filter(|fields| fields.len() == 1)
+        && let Some(inner) = fields.remove(kind.element)
+    {
+        value = inner;
+    }
+    if kind.name == "acl" {
+        return acl(value);
+    }
+    if let Some(fields) = value.as_object_mut().filter(|_| kind.name == "lifecycle") {
+        // Printed by get-bucket-lifecycle-configuration. It only affects transitions, which are refused.
+        fields.remove("TransitionDefaultMinimumObjectSize");
+    }
+    convert_fields(&mut value);
+    Ok(value)
+}
+
+fn convert_fields(value: &mut Value) {
+    let fields = match value {
+        Value::Array(items) => return items.iter_mut().for_each(convert_fields),
+        Value::Object(fields) => fields,
+        _ => return,
+    };
+    for (aws, stored) in RENAMED {
+        if !fields.contains_key(stored)
+            && let Some(value) = fields.remove(aws)
+        {
+            fields.insert(stored.to_owned(), value);
+        }
+    }
+    for (name, value) in fields {
+        match (name.as_str(), &*value) {
+            ("TagSet", Value::Array(_)) => *value = json!({ "Tag": value.take() }),
+            ("RoutingRules", Value::Array(_)) => *value = json!({ "RoutingRule": value.take() }),
+            ("Tag", Value::Object(_)) => *value = json!([value.take()]),
+            // The AWS CLI reads a time without a zone as UTC.
+            ("Date", Value::String(date)) if date.ends_with("T00:00:00") => {
+                *value = json!(format!("{date}Z"));
+            }
+            _ => {}
+        }
+        convert_fields(value);
+    }
+}
+
+/// Takes a policy as a document, as text, or as text under `Policy`.
+fn policy(value: Value, names: &[String]) -> Result<Value, String> {
+    let text = match &value {
+        Value::String(text) => text.clone(),
+        Value::Object(fields) if fields.contains_key("Bucket") => return Ok(value),
+        Value::Object(fields) if fields.len() == 1 && fields.contains_key("Policy") => {
+            value["Policy"].as_str().map_or_else(|| value["Policy"].to_string(), str::to_owned)
+        }
+        document => document.to_string(),
+    };
+    // Its resources may use any one of the bucket's names.
+    let name = names.iter().find(|name| Policy::parse(text.as_bytes(), name).is_ok()).or(names.first());
+    let name = name.ok_or("the bucket has no global name for the policy's resources: add an alias first")?;
+    Ok(json!({ "Bucket": name, "Policy": text }))
+}
+
+/// Takes the document of `put-bucket-acl --access-control-policy`.
+fn acl(value: Value) -> Result<Value, String> {
+    let Some(grants) = value["Grants"].as_array() else { return Ok(value) };
+    let mut fields = value.as_object().into_iter().flat_map(|fields| fields.keys());
+    if let Some(unknown) = fields.find(|name| !["Grants", "Owner"].contains(&name.as_str())) {
+        return Err(format!("unknown field `{unknown}`, expected `Grants` or `Owner`"));
+    }
+    let convert = |grant: &Value| {
+        let grantee = &grant["Grantee"];
+        let to = match (grantee["URI"].as_str(), grantee["ID"].as_str()) {
+            (Some("http://acs.amazonaws.com/groups/global/AllUsers"), None) => "*",
+            (Some("http://acs.amazonaws.com/groups/global/AuthenticatedUsers"), None) => "*keys",
+            (None, Some(id)) if value["Owner"]["ID"] == id => "*owner",
+            (None, Some(id)) if !id.contains([',', '*']) => id,
+            _ => {
+                return Err(format!(
+                    "the grantee {grantee} is not an access key's ID, AllUsers or AuthenticatedUsers"
+                ));
+            }
+        };
+        let permission = grant["Permission"].as_str().filter(|name| !name.contains([',', '=']));
+        Ok(format!("{}={to}", permission.ok_or("a grant has no valid `Permission`")?))
+    };
+    let grants = grants.iter().map(convert).collect::<Result<Vec<_>, String>>()?;
+    let list = if grants.is_empty() { "private".to_owned() } else { format!("grants:{}", grants.join(",")) };
+    Ok(json!({ "Canned": list }))
+}

@@ -1,0 +1,274 @@
+//! Describes a call of the admin API for the event log, as a sentence whose subject is the caller.
+//!
+//! Only fields that are named here reach the log, so no secret can.
+
+use super::{Admin, Call};
+use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::schema::KeyId;
+use hayloft_proto::admin::Endpoint;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Longest description, in characters.
+const MAX_LENGTH: usize = 250;
+
+/// Endpoints that change nothing, although some are POST.
+fn is_read_only(endpoint: Endpoint) -> bool {
+    use Endpoint as E;
+    endpoint.method() == "GET"
+        || [
+            E::PreviewClusterLayoutChanges,
+            E::ConnectClusterNodes,
+            E::ListWorkers,
+            E::GetWorkerInfo,
+            E::GetWorkerVariable,
+            E::GetBlockInfo,
+            E::VerifyBucketOrigin,
+        ]
+        .contains(&endpoint)
+}
+
+/// A field as plain text; empty if it is missing.
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(", "),
+        other => other.to_string(),
+    }
+}
+
+/// The text of a field between two others; empty if the field is missing or empty.
+fn around(before: &str, value: &Value, after: &str) -> String {
+    let value = text(value);
+    if value.is_empty() { value } else { format!("{before}{value}{after}") }
+}
+
+fn quoted(value: &Value) -> String {
+    around(" \"", value, "\"")
+}
+
+fn when(flag: &Value, words: &str) -> String {
+    if *flag == true { words.to_owned() } else { String::new() }
+}
+
+/// `: a, b` for the parts that are not empty.
+fn details(parts: impl IntoIterator<Item = String>) -> String {
+    let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() { String::new() } else { format!(": {}", parts.join(", ")) }
+}
+
+/// What a request sets on a key or token, besides its first name.
+fn credential_details(body: &Value, is_update: bool) -> String {
+    details([
+        if is_update { around("name \"", &body["name"], "\"") } else { String::new() },
+        around("scope ", &body["scope"], ""),
+        around("expires ", &body["expiration"], ""),
+        when(&body["neverExpires"], "never expires"),
+        when(&body["allow"]["createBucket"], "may create buckets"),
+        when(&body["deny"]["createBucket"], "may not create buckets"),
+    ])
+}
+
+fn bucket_details(body: &Value) -> String {
+    let switch = |name: &str, on: &Value| {
+        on.as_bool().map(|on| format!("{name} {}", if on { "enabled" } else { "disabled" }))
+    };
+    let rules = |name: &str, rules: &Value| {
+        rules
+            .as_array()
+            .map(|rules| format!("{name} rules {}", if rules.is_empty() { "removed" } else { "set" }))
+    };
+    let quotas = body["quotas"].is_object().then(|| {
+        let size = body["quotas"]["maxSize"].as_u64().map_or("none".to_owned(), human_size);
+        let objects =
+            body["quotas"]["maxObjects"].as_u64().map_or("none".to_owned(), |most| most.to_string());
+        format!("size limit {size}, object limit {objects}")
+    });
+    let settings = body["settings"].as_object().into_iter().flatten().map(|(name, value)| {
+        match (value, value["Status"].as_str()) {
+            (Value::Null, _) => format!("{name} removed"),
+            (_, Some(status)) => format!("{name} {}", status.to_lowercase()),
+            (_, None) => format!("{name} set"),
+        }
+    });
+    let fields = [
+        switch("website", &body["websiteAccess"]["enabled"]),
+        switch("monotonic reads", &body["monotonicReads"]),
+        rules("CORS", &body["corsRules"]),
+        rules("lifecycle", &body["lifecycleRules"]),
+        quotas,
+    ];
+    details(fields.into_iter().flatten().chain(settings))
+}
+
+fn rights(body: &Value) -> String {
+    let named: Vec<_> =
+        ["read", "write", "owner"].into_iter().filter(|name| body["permissions"][name] == true).collect();
+    if named.is_empty() { "no rights".to_owned() } else { format!("{} access", named.join(", ")) }
+}
+
+impl Admin {
+    /// Says what a call is about to change. Call it first: what is deleted has no name afterwards.
+    pub(super) async fn change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
+        if is_read_only(endpoint) {
+            return None;
+        }
+        let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
+        if body["dryRun"] == true {
+            return None;
+        }
+        let sentence = if let Some(sentence) = self.credential_change(endpoint, call, &body).await {
+            sentence
+        } else if let Some(sentence) = self.bucket_change(endpoint, call, &body).await {
+            sentence
+        } else {
+            self.cluster_change(endpoint, call, &body)
+        };
+        if sentence.chars().count() > MAX_LENGTH {
+            return Some(sentence.chars().take(MAX_LENGTH - 1).chain(['…']).collect());
+        }
+        Some(sentence)
+    }
+
+    async fn key_label(&self, id: &str) -> String {
+        match self.gateway.control.key_info(&KeyId(id.to_owned())).await {
+            Ok(key) => format!("the access key \"{}\" ({id})", key.name.value),
+            Err(_) => format!("the access key {id}"),
+        }
+    }
+
+    async fn token_label(&self, id: &str) -> String {
+        match self.gateway.control.admin_token(id).await {
+            Ok(Some(token)) => format!("the admin token \"{}\" ({id})", token.name.value),
+            _ => format!("the admin token {id}"),
+        }
+    }
+
+    async fn credential_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
+        use Endpoint as E;
+        let (id, name) = (call.query.get("id").unwrap_or_default(), quoted(&body["name"]));
+        let (created, updated) = (credential_details(body, false), credential_details(body, true));
+        Some(match endpoint {
+            E::CreateKey => format!("created the access key{name}{created}"),
+            E::ImportKey => format!("imported the access key{name} ({})", text(&body["accessKeyId"])),
+            E::UpdateKey => format!("changed {}{updated}", self.key_label(id).await),
+            E::DeleteKey => format!("deleted {}", self.key_label(id).await),
+            E::CreateAdminToken => format!("created the admin token{name}{created}"),
+            E::UpdateAdminToken => format!("changed {}{updated}", self.token_label(id).await),
+            E::DeleteAdminToken => format!("deleted {}", self.token_label(id).await),
+            _ => return None,
+        })
+    }
+
+    async fn bucket_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
+        use Endpoint as E;
+        if endpoint == E::CreateBucket {
+            let name = body.get("globalAlias").filter(|name| !name.is_null());
+            return Some(format!(
+                "created the bucket{}",
+                quoted(name.unwrap_or(&body["localAlias"]["alias"]))
+            ));
+        }
+        let id = body["bucketId"].as_str().or(call.query.get("id"))?;
+        let row = self.gateway.control.bucket_row(id.parse().ok()?).await;
+        let bucket = match row.ok().and_then(|row| row.names().into_iter().next()) {
+            Some(name) => format!("the bucket \"{name}\""),
+            None => format!("the bucket {id}"),
+        };
+        let key = match body["accessKeyId"].as_str() {
+            Some(id) => self.key_label(id).await,
+            None => String::new(),
+        };
+        let alias = match body.get("localAlias") {
+            Some(name) => format!("the local alias{} of {key}", quoted(name)),
+            None => format!("the alias{}", quoted(&body["globalAlias"])),
+        };
+        let store =
+            |store: &Value| format!("the bucket{} at {}", quoted(&store["bucket"]), text(&store["endpoint"]));
+        let name = quoted(&body["name"]);
+        Some(match endpoint {
+            E::UpdateBucket => format!("changed {bucket}{}", bucket_details(body)),
+            E::DeleteBucket => format!("deleted {bucket}"),
+            E::AddBucketAlias => format!("added {alias} to {bucket}"),
+            E::RemoveBucketAlias => format!("removed {alias} from {bucket}"),
+            E::AllowBucketKey => format!("granted {} on {bucket} to {key}", rights(body)),
+            E::DenyBucketKey => format!("revoked {} on {bucket} from {key}", rights(body)),
+            E::RestoreObjects => {
+                let only = [
+                    around("only under ", &body["prefix"], ""),
+                    when(&body["exact"], "newer objects deleted"),
+                ];
+                format!("restored {bucket} to {}{}", text(&body["at"]), details(only))
+            }
+            E::CreateBucketSnapshot => format!("took a snapshot{name} of {bucket}"),
+            E::DeleteBucketSnapshot => format!("deleted the snapshot{name} of {bucket}"),
+            E::ScheduleBucketSnapshots if body["everyHours"] == 0 => {
+                format!("stopped scheduled snapshots of {bucket}")
+            }
+            E::ScheduleBucketSnapshots => {
+                let keep = around(", keeping ", &body["keep"], "");
+                format!("scheduled a snapshot of {bucket} every {} h{keep}", body["everyHours"])
+            }
+            E::CleanupIncompleteUploads => {
+                let age = Duration::from_secs(body["olderThanSecs"].as_u64().unwrap_or_default());
+                format!("aborted uploads older than {} in {bucket}", human_duration(age))
+            }
+            E::SetBucketOrigin => format!("started to fill {bucket} from {}", store(&body["origin"])),
+            E::RemoveBucketOrigin => format!("removed the origin of {bucket}"),
+            E::ExportObjects => format!("exported objects of {bucket} to {}", store(&body["to"])),
+            other => format!("called {} on {bucket}", other.name()),
+        })
+    }
+
+    fn node_label(&self, name: &str) -> String {
+        name.parse().map_or_else(|_| name.to_owned(), |id| self.name_of(id))
+    }
+
+    fn role_change(&self, role: &Value) -> String {
+        let node = self.node_label(&text(&role["id"]));
+        if role["remove"] == true {
+            return format!("remove {node}");
+        }
+        let capacity = role["capacity"].as_u64().map(|bytes| format!(" with {}", human_size(bytes)));
+        let tags = around(" and the tags ", &role["tags"], "");
+        format!("assign {node} to zone{}{}{tags}", quoted(&role["zone"]), capacity.unwrap_or_default())
+    }
+
+    fn cluster_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> String {
+        use Endpoint as E;
+        let nodes = match call.query.get("node") {
+            None | Some("*") => "all nodes".to_owned(),
+            Some(node) => format!("node {}", self.node_label(node)),
+        };
+        match endpoint {
+            E::UpdateClusterLayout => {
+                let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
+                let (given, zones) = (&body["parameters"], &body["parameters"]["zoneRedundancy"]);
+                let parameters = [
+                    around("replication factor ", &given["replicationFactor"], ""),
+                    around("zone redundancy ", zones.get("atLeast").unwrap_or(zones), ""),
+                    around("partition bits ", &given["partitionBits"], ""),
+                ];
+                format!("staged a layout change{}", details(roles.chain(parameters)))
+            }
+            E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
+            E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
+            E::ClusterLayoutSkipDeadNodes => {
+                let risk = when(&body["allowMissingData"], ", accepting missing data");
+                format!("skipped dead nodes for layout version {}{risk}", body["version"])
+            }
+            E::LaunchRepairOperation => match body["repairType"]["scrub"].as_str() {
+                Some(command) => format!("told the scrub to {command} on {nodes}"),
+                None => format!("started the repair{} on {nodes}", quoted(&body["repairType"])),
+            },
+            E::SetWorkerVariable => {
+                format!("set {} to {} on {nodes}", text(&body["variable"]), text(&body["value"]))
+            }
+            E::CreateMetadataSnapshot => format!("took a metadata snapshot on {nodes}"),
+            E::RetryBlockResync => format!("retried failed blocks on {nodes}"),
+            E::PurgeBlocks => format!("purged lost blocks{}", around(": ", body, "")),
+            other => format!("called {}", other.name()),
+        }
+    }
+}
