@@ -43,6 +43,10 @@ pub enum ClientError {
         "the admin token was refused: give the gateway's with --admin-token-file or HAYLOFT_ADMIN_TOKEN ({message})"
     )]
     Forbidden { message: String },
+    #[error(
+        "this command needs an admin token, and none was found ({reason}). Run it as root on the gateway's machine, or set --admin-token-file or HAYLOFT_ADMIN_TOKEN"
+    )]
+    NoToken { reason: String },
     #[error("{message} ({code})")]
     Refused { status: StatusCode, code: String, message: String },
     #[error(
@@ -70,6 +74,8 @@ impl ClientError {
 pub struct Client {
     url: String,
     authorization: Option<HeaderValue>,
+    /// Why there is no token; reported if one turns out to be needed.
+    no_token: Option<String>,
     http: HttpClient<HttpConnector, Full<Bytes>>,
     timeout: Duration,
 }
@@ -102,7 +108,12 @@ impl Client {
         connector.set_keepalive(Some(TIMEOUT));
         connector.set_connect_timeout(Some(Duration::from_secs(10)));
         let http = HttpClient::builder(TokioExecutor::new()).build(connector);
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, http, timeout: TIMEOUT })
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, no_token: None, http, timeout: TIMEOUT })
+    }
+
+    #[must_use]
+    pub fn without_token_because(self, reason: String) -> Self {
+        Self { no_token: Some(reason), ..self }
     }
 
     /// For calls that transfer objects, and so take as long as the link needs. The gateway ends them when a transfer stalls, and TCP
@@ -157,7 +168,10 @@ impl Client {
             return Err(ClientError::NotAdmin { url: self.url.clone(), status });
         };
         if status == StatusCode::FORBIDDEN {
-            return Err(ClientError::Forbidden { message: error.message });
+            return Err(match self.no_token.clone() {
+                Some(reason) => ClientError::NoToken { reason },
+                None => ClientError::Forbidden { message: error.message },
+            });
         }
         Err(ClientError::Refused { status, code: error.code, message: error.message })
     }

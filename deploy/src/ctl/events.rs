@@ -4,7 +4,7 @@ use super::report::Report;
 use super::table::Table;
 use crate::client::{Client, read};
 use clap::Args;
-use hayloft_proto::admin::{Endpoint, EventKind, EventList};
+use hayloft_proto::admin::{Endpoint, Event, EventKind, EventList};
 use serde_json::Value;
 
 /// Asked for at once.
@@ -29,13 +29,9 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
         let mut query = vec![("limit", limit.as_str())];
         query.extend(before.as_deref().map(|before| ("before", before)));
         let page: EventList = read(Endpoint::ListEvents, &client.get(Endpoint::ListEvents, &query).await?)?;
-        let fits =
-            |text: &Option<String>| text.as_ref().is_some_and(|text| text.to_lowercase().contains(&wanted));
-        found.events.extend(
-            page.events
-                .into_iter()
-                .filter(|event| fits(&event.who) || event.what.to_lowercase().contains(&wanted)),
-        );
+        found
+            .events
+            .extend(page.events.into_iter().filter(|event| sentence(event).to_lowercase().contains(&wanted)));
         before = page.next;
         if found.events.len() >= options.limit || before.is_none() {
             break;
@@ -43,21 +39,26 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
     }
     found.events.truncate(options.limit);
     found.events.reverse();
+    // Gateways of release 0.2 order them only by the minute.
+    found.events.sort_by(|a, b| a.at.cmp(&b.at));
     Ok(Report::new(serde_json::to_value(&found).unwrap_or(Value::Null), show(&found)))
+}
+
+fn sentence(event: &Event) -> String {
+    match &event.who {
+        Some(who) => format!("{who} {}.", event.what),
+        None if event.kind == EventKind::Over => format!("Resolved: {}", event.what),
+        None => event.what.clone(),
+    }
 }
 
 fn show(found: &EventList) -> String {
     if found.events.is_empty() {
         return "No events.\n".into();
     }
-    let mut table = Table::new(&["When (UTC)", "Who", "What"]);
+    let mut table = Table::new(&["When (UTC)", "Event"]);
     for event in &found.events {
-        let over = if event.kind == EventKind::Over { "Over: " } else { "" };
-        table.row([
-            event.at.get(..19).unwrap_or(&event.at).replace('T', " "),
-            event.who.clone().unwrap_or_default(),
-            format!("{over}{}", event.what),
-        ]);
+        table.row([event.at.get(..19).unwrap_or(&event.at).replace('T', " "), sentence(event)]);
     }
     table.to_string()
 }
@@ -70,10 +71,10 @@ mod tests {
     fn events_are_shown_with_who_and_when() {
         let found = serde_json::json!({"events": [
             {"at": "2030-01-01T10:00:00.000Z", "kind": "over", "what": "Storage node a is down."},
-            {"at": "2030-01-01T10:00:05.000Z", "kind": "change", "who": "anna", "what": "CreateBucket b"},
+            {"at": "2030-01-01T10:00:05.000Z", "kind": "change", "who": "anna", "what": "deleted the bucket b"},
         ]});
         let text = show(&serde_json::from_value(found).unwrap());
-        assert!(text.contains("2030-01-01 10:00:00        Over: Storage node a is down.\n"), "{text}");
-        assert!(text.contains("2030-01-01 10:00:05  anna  CreateBucket b\n"), "{text}");
+        assert!(text.contains("2030-01-01 10:00:00  Resolved: Storage node a is down.\n"), "{text}");
+        assert!(text.contains("2030-01-01 10:00:05  anna deleted the bucket b.\n"), "{text}");
     }
 }

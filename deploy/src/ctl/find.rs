@@ -1,7 +1,6 @@
 //! What people mean by the start of an id, or by a name; and whether they mean it.
 
 use crate::client::{Client, ClientError, read};
-use anyhow::Context as _;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{BucketInfo, ClusterLayout, ClusterStatus, Endpoint, KeyInfo, RoleChange};
 use serde_json::Value;
@@ -58,34 +57,49 @@ pub(super) fn find_node(
     resolve_node(text, &known)
 }
 
-/// The key that `pattern` (an id, a name, or the start of one) means.
+/// Adds where to look, if nothing was found.
+fn with_advice(error: ClientError, kind: &str, text: &str) -> anyhow::Error {
+    if error.is_not_found() {
+        anyhow::Error::from(error).context(format!("cannot find {kind} `{text}`: see `hayloft {kind} list`"))
+    } else {
+        error.into()
+    }
+}
+
+/// The key that `pattern` (an id, a name, or a part of one) means. `more`: further query parameters.
 pub(super) async fn find_key(
     client: &Client,
     pattern: &str,
-    show_secret: bool,
+    more: &[(&str, &str)],
 ) -> anyhow::Result<(Value, KeyInfo)> {
     let endpoint = Endpoint::GetKeyInfo;
-    let show = if show_secret { "true" } else { "false" };
-    let value = client
-        .get(endpoint, &[("search", pattern), ("showSecretKey", show)])
-        .await
-        .with_context(|| format!("cannot find key `{pattern}`: see `hayloft key list`"))?;
+    let found = client.get(endpoint, &[&[("search", pattern)], more].concat()).await;
+    let value = found.map_err(|error| with_advice(error, "key", pattern))?;
     let key = read(endpoint, &value)?;
     Ok((value, key))
 }
 
 /// The bucket that `name` (a global name, an id, or the start of an id) means.
 pub(super) async fn find_bucket(client: &Client, name: &str) -> anyhow::Result<(Value, BucketInfo)> {
+    search_bucket(client, name, "false").await
+}
+
+/// The same, with its effective access.
+pub(super) async fn find_bucket_access(client: &Client, name: &str) -> anyhow::Result<(Value, BucketInfo)> {
+    search_bucket(client, name, "true").await
+}
+
+async fn search_bucket(client: &Client, name: &str, access: &str) -> anyhow::Result<(Value, BucketInfo)> {
     let endpoint = Endpoint::GetBucketInfo;
     // A full name wins over the start of another bucket's id.
-    let exact = client.get(endpoint, &[("globalAlias", name)]).await;
+    let exact = client.get(endpoint, &[("globalAlias", name), ("access", access)]).await;
     let value = match exact {
         Err(ClientError::Refused { status, .. }) if status.is_client_error() => {
-            client.get(endpoint, &[("search", name)]).await
+            client.get(endpoint, &[("search", name), ("access", access)]).await
         }
         other => other,
     }
-    .with_context(|| format!("cannot find bucket `{name}`: see `hayloft bucket list`"))?;
+    .map_err(|error| with_advice(error, "bucket", name))?;
     let bucket = read(endpoint, &value)?;
     Ok((value, bucket))
 }

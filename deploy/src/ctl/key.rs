@@ -1,24 +1,26 @@
 //! `hayloft key`: access keys.
 
-use super::bucket::days;
 use super::find::{confirm, find_key};
-use super::report::{Report, fields, rights};
-use super::table::Table;
+use super::report::{Report, fields, rights, warn};
+use super::table::{Table, shown};
 use crate::client::{Client, read};
 use anyhow::Context as _;
 use clap::Subcommand;
+use hayloft_common::config::size::{TimeUnit, parse_duration_in};
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::{Endpoint, ImportKey, KeyInfo, KeyListItem, KeyPermissions, KeySettings};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
+use std::time::Duration;
 
 /// Commands about keys. KEY is an id, a name, or the unique beginning of one.
 #[derive(Subcommand, Debug)]
 pub enum KeyCommand {
     /// List all keys
     List,
-    /// Show a key, its rights and its buckets
+    /// Show a key and its effective access to buckets
     Info {
         /// Id or name of the key
         key: String,
@@ -26,24 +28,24 @@ pub enum KeyCommand {
         #[arg(long)]
         show_secret: bool,
     },
-    /// Make a key; its secret is shown
+    /// Create a key; its secret is shown
     Create {
         /// Name, for people
         name: String,
         /// It may create buckets
         #[arg(long)]
         allow_create_bucket: bool,
-        /// It ends by itself after so many days
-        #[arg(long, value_name = "DAYS", value_parser = days)]
-        expires_in: Option<u32>,
+        /// Expire after this time, such as 12h or 30d; a bare number is days [default: never]
+        #[arg(long, value_name = "TIME", value_parser = lifetime)]
+        expires_in: Option<Duration>,
     },
-    /// Say when a key ends by itself
+    /// Set or remove a key's expiry
     Expire {
         /// Id or name of the key
         key: String,
-        /// After so many days from now; left out: never
-        #[arg(long, value_name = "DAYS", value_parser = days)]
-        r#in: Option<u32>,
+        /// Time from now, such as 12h or 30d; a bare number is days [default: never]
+        #[arg(long, value_name = "TIME", value_parser = lifetime)]
+        r#in: Option<Duration>,
     },
     /// Change a key's name
     Rename {
@@ -99,27 +101,29 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             Ok(Report::new(json, show_list(&keys)))
         }
         KeyCommand::Info { key, show_secret } => {
-            let (json, key) = find_key(client, key, *show_secret).await?;
+            let more = [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
+            let (json, key) = find_key(client, key, &more).await?;
             Ok(Report::new(json, show(&key)))
         }
         KeyCommand::Create { name, allow_create_bucket, expires_in } => {
             let allow = allow_create_bucket.then_some(KeyPermissions { create_bucket: true });
-            let expiration = expires_in.map(end_after);
+            let expiration = expires_in.map(expiry_after);
             let body = KeySettings { name: Some(name.clone()), allow, expiration, ..KeySettings::default() };
             let json = client.post(Endpoint::CreateKey, &[], &body).await?;
             let key = read(Endpoint::CreateKey, &json)?;
+            warn_of_namesakes(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
         KeyCommand::Expire { key, r#in } => {
-            let (expiration, never_expires) = (r#in.map(end_after), r#in.is_none());
+            let (expiration, never_expires) = (r#in.map(expiry_after), r#in.is_none());
             update(client, key, KeySettings { expiration, never_expires, ..KeySettings::default() }).await
         }
         KeyCommand::Rename { key, name } => {
             update(client, key, KeySettings { name: Some(name.clone()), ..KeySettings::default() }).await
         }
         KeyCommand::Delete { key, yes } => {
-            let (_, info) = find_key(client, key, false).await?;
-            confirm(*yes, &format!("delete key {} ({})", info.access_key_id, info.name))?;
+            let (_, info) = find_key(client, key, &[]).await?;
+            confirm(*yes, &format!("delete key {} ({})", info.access_key_id, shown(&info.name)))?;
             let query = [("id", info.access_key_id.as_str())];
             let json = client.post(Endpoint::DeleteKey, &query, &json!({})).await?;
             Ok(Report::new(json, format!("Key {} is deleted.\n", info.access_key_id)))
@@ -132,6 +136,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             let body = ImportKey { access_key_id: id.clone(), secret_access_key, name: name.clone() };
             let json = client.post(Endpoint::ImportKey, &[], &body).await?;
             let key = read(Endpoint::ImportKey, &json)?;
+            warn_of_namesakes(client, &key).await;
             Ok(Report::new(json, show(&key)))
         }
         KeyCommand::Allow { key, create_bucket } => {
@@ -145,9 +150,38 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
     }
 }
 
-/// The moment so many days from now.
-fn end_after(days: u32) -> String {
-    write_iso(Env::real().wall_millis() + u64::from(days) * 24 * 60 * 60 * 1000)
+/// Parses how long a key, token or protection lasts. A bare number is days.
+pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+    // Release 0.2 took any number of `d`s.
+    let digits = text.trim_end_matches('d');
+    let text = if digits.parse::<u32>().is_ok() { digits } else { text };
+    let time = parse_duration_in(text, TimeUnit::Days).map_err(|error| error.to_string())?;
+    let range = Duration::from_secs(1)..=Duration::from_hours(36_500 * 24);
+    range.contains(&time).then_some(time).ok_or_else(|| "it must be between 1s and 36500d".to_owned())
+}
+
+pub(super) fn expiry_after(lifetime: Duration) -> String {
+    write_iso(Env::real().wall_millis() + lifetime.as_millis() as u64)
+}
+
+pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
+    format!("{}{}", date.unwrap_or("never"), if is_expired { " (EXPIRED)" } else { "" })
+}
+
+/// Names need not be unique, but one that is not can no longer select a key.
+async fn warn_of_namesakes(client: &Client, key: &KeyInfo) {
+    // The token may lack ListKeys, and the command must still show the new secret.
+    let Ok(json) = client.get(Endpoint::ListKeys, &[]).await else { return };
+    let keys: Vec<KeyListItem> = read(Endpoint::ListKeys, &json).unwrap_or_default();
+    let others = keys.iter().filter(|other| other.name == key.name && other.id != key.access_key_id);
+    let ids: Vec<&str> = others.map(|other| other.id.as_str()).collect();
+    if !ids.is_empty() && !key.name.is_empty() {
+        warn(&format!(
+            "the name `{}` is also used by {}: refer to these keys by id, or rename one",
+            key.name,
+            ids.join(", ")
+        ));
+    }
 }
 
 /// The first line of standard input.
@@ -163,24 +197,23 @@ fn read_secret() -> anyhow::Result<String> {
 }
 
 async fn update(client: &Client, key: &str, settings: KeySettings) -> anyhow::Result<Report> {
-    let (_, info) = find_key(client, key, false).await?;
+    let (_, info) = find_key(client, key, &[]).await?;
     let query = [("id", info.access_key_id.as_str())];
-    let json = client.post(Endpoint::UpdateKey, &query, &settings).await?;
-    let key = read(Endpoint::UpdateKey, &json)?;
+    client.post(Endpoint::UpdateKey, &query, &settings).await?;
+    let (json, key) = find_key(client, &info.access_key_id, &[("access", "true")]).await?;
+    if settings.name.is_some() {
+        warn_of_namesakes(client, &key).await;
+    }
     Ok(Report::new(json, show(&key)))
 }
 
 fn show_list(keys: &[KeyListItem]) -> String {
     if keys.is_empty() {
-        return "There are no keys: make one with `hayloft key create NAME`.\n".into();
+        return "There are no keys: create one with `hayloft key create NAME`.\n".into();
     }
     let mut table = Table::new(&["ID", "Name", "Created", "Expires"]);
     for key in keys {
-        let expires = match (&key.expiration, key.expired) {
-            (Some(date), true) => format!("{date} (EXPIRED)"),
-            (Some(date), false) => date.clone(),
-            (None, _) => "never".into(),
-        };
+        let expires = expiry(key.expiration.as_deref(), key.expired);
         table.row([key.id.clone(), key.name.clone(), key.created.clone().unwrap_or_default(), expires]);
     }
     table.to_string()
@@ -195,24 +228,35 @@ fn show(key: &KeyInfo) -> String {
     if let Some(created) = &key.created {
         pairs.push(("Created", created.clone()));
     }
-    let expired = if key.expired { " (EXPIRED)" } else { "" };
-    pairs.push(("Expires", key.expiration.clone().unwrap_or_else(|| "never".into()) + expired));
+    pairs.push(("Expires", expiry(key.expiration.as_deref(), key.expired)));
     pairs.push(("May create buckets", if key.permissions.create_bucket { "yes" } else { "no" }.into()));
-    let mut text = fields(&pairs);
-    if key.buckets.is_empty() {
-        return text + "\nIt has no rights on buckets.\n";
-    }
-    let mut table = Table::new(&["Rights", "Bucket", "Names", "Names for this key"]);
-    for bucket in &key.buckets {
+    format!("{}\n{}", fields(&pairs), buckets(key))
+}
+
+fn buckets(key: &KeyInfo) -> String {
+    let mut table =
+        Table::new(&["Rights", "Bucket", "Names", "Local names", "Properties", "Effective access"]);
+    let effective = key.access.as_deref().unwrap_or_default();
+    let given = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
+    let all: BTreeMap<_, _> =
+        given.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
+    for (id, names) in all {
+        let given = key.buckets.iter().find(|bucket| bucket.id == id);
+        let effective = effective.iter().find(|bucket| bucket.id == id);
         table.row([
-            rights(bucket.permissions),
-            bucket.id.to_string()[..16].to_owned(),
-            bucket.global_aliases.join(", "),
-            bucket.local_aliases.join(", "),
+            rights(given.map(|bucket| bucket.permissions).unwrap_or_default()),
+            id.to_string()[..16].to_owned(),
+            names.join(", "),
+            given.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
+            effective.map(|bucket| bucket.properties.labels.join(", ")).unwrap_or_default(),
+            effective.map(|bucket| bucket.access.summary.clone()).unwrap_or_default(),
         ]);
     }
-    text += "\n";
-    text + &table.to_string()
+    if !table.is_empty() {
+        return table.to_string();
+    }
+    let state = if key.access.is_some() { "Access: no buckets." } else { "Rights: none." };
+    format!("{state} Grant access with `hayloft bucket allow`.\n")
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 
 mod apply;
 mod bucket;
+mod bucket_text;
+mod document;
 mod events;
 mod find;
 mod first;
@@ -17,9 +19,11 @@ mod origin;
 mod progress;
 mod protect;
 mod report;
+mod setting;
 mod snapshot;
 mod status;
 pub mod table;
+mod token;
 
 pub use report::Report;
 use table::shown;
@@ -33,6 +37,8 @@ use std::path::{Path, PathBuf};
 
 /// Where the admin interface is used when nothing says otherwise.
 const DEFAULT_URL: &str = "http://127.0.0.1:3903";
+/// Where the package keeps the admin token of the gateway at [`DEFAULT_URL`].
+const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 
 /// How to reach the cluster.
 #[derive(Args, Debug, Default)]
@@ -44,7 +50,8 @@ pub struct Connection {
     /// Admin token; others on this machine can see it here: prefer a file [env: HAYLOFT_ADMIN_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", conflicts_with = "admin_token_file")]
     pub admin_token: Option<String>,
-    /// File that holds the admin token; must not be readable by others [env: HAYLOFT_ADMIN_TOKEN_FILE]
+    /// File that holds the admin token; must not be readable by others [env: HAYLOFT_ADMIN_TOKEN_FILE] [default: /etc/hayloft/admin_token,
+    /// for the default address only]
     #[arg(long, global = true, value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
     /// JSON file that `hayloft dev` wrote: take address and token from it
@@ -61,7 +68,11 @@ impl Connection {
     pub fn client(&self) -> anyhow::Result<Client> {
         let (url, token) =
             self.resolve(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
-        Ok(Client::new(&url, token.as_ref())?)
+        Ok(match token.map_or_else(|| default_token(&url, Path::new(DEFAULT_TOKEN_FILE)), Ok) {
+            Ok(token) => Client::new(&url, Some(&token))?,
+            // Not an error yet: `health` needs no token.
+            Err(reason) => Client::new(&url, None)?.without_token_because(reason),
+        })
     }
 
     /// Address and token. The environment comes last: an option of this very call must win.
@@ -88,6 +99,14 @@ impl Connection {
         };
         Ok((url, token.map(Secret::new)))
     }
+}
+
+/// The token of this machine's gateway, or why there is none. It is never sent to another address.
+fn default_token(url: &str, file: &Path) -> Result<Secret, String> {
+    if ![DEFAULT_URL, "http://localhost:3903", "http://[::1]:3903"].contains(&url.trim_end_matches('/')) {
+        return Err(format!("{} is used only for {DEFAULT_URL}", file.display()));
+    }
+    read_secret_file(file, false).map(Secret::new).map_err(|error| error.to_string())
 }
 
 /// The commands that speak to a cluster.
@@ -134,7 +153,15 @@ pub enum Command {
             hayloft bucket allow photos --read --write --key backup"
     )]
     Key(key::KeyCommand),
-    /// Manage buckets, their names and who may use them
+    /// Manage tokens for the admin API and the console
+    #[command(
+        subcommand,
+        visible_alias = "admin-token",
+        after_help = "Examples:\n  hayloft token create prometheus --scope Metrics\n  \
+            hayloft token create anna --expires-in 30d\n  hayloft token delete anna --yes"
+    )]
+    Token(token::TokenCommand),
+    /// Manage buckets, their settings and access to them
     #[command(
         subcommand,
         after_help = "Examples:\n  hayloft bucket create photos\n  hayloft bucket allow photos --read --write --key phone\n  \
@@ -165,6 +192,7 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         Command::Meta(command) => operate::meta(client, command).await,
         Command::Verify(verify) => operate::verify(client, verify).await,
         Command::Key(command) => key::run(client, command).await,
+        Command::Token(command) => token::run(client, command).await,
         Command::Bucket(command) => bucket::run(client, command).await,
         Command::Import(command) => import::run(client, command).await,
     }
@@ -211,6 +239,21 @@ async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_token_is_only_for_the_local_gateway() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("admin_token");
+        assert!(default_token(DEFAULT_URL, &file).unwrap_err().contains("cannot read"));
+        std::fs::write(&file, "secret\n").unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(default_token(DEFAULT_URL, &file).unwrap().expose(), "secret");
+        for url in ["http://gateway.example:3903", "http://127.0.0.1:4000", "http://127.0.0.1:3903@a.example"]
+        {
+            assert!(default_token(url, &file).is_err(), "{url}");
+        }
+    }
 
     #[test]
     fn options_come_before_the_cluster_file_and_that_before_the_environment() {

@@ -1,12 +1,11 @@
 //! `hayloft repair`, `worker`, `block`, `meta`, `verify`: what concerns nodes from inside, on one of them or on all.
 
 use super::find::confirm;
-use super::progress::duration;
 use super::report::{Report, ago};
-use super::table::Table;
+use super::table::{Table, shown};
 use crate::client::{Client, read};
 use clap::{Args, Subcommand, ValueEnum};
-use hayloft_common::config::size::human_size;
+use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::BlockOwner;
@@ -24,6 +23,9 @@ use std::time::Duration;
 
 /// Between two looks at a verification that runs.
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// The one kind of pending work that nodes count in bytes.
+const DEAD_BYTES: &str = "dead bytes in packed files";
 
 /// Which nodes a command is about.
 #[derive(Args, Debug, Clone)]
@@ -277,7 +279,11 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         }
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
-            let (json, answers) = post(client, Endpoint::SetWorkerVariable, on, &request).await?;
+            let (json, mut answers) =
+                post::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
+            for values in answers.success.values_mut() {
+                values.retain(|name, _| name == variable);
+            }
             Ok(report(json, variables(&answers), &answers))
         }
     }
@@ -292,7 +298,7 @@ fn state(worker: &Worker) -> &'static str {
 }
 
 fn span(secs: u64) -> String {
-    duration(Duration::from_secs(secs))
+    human_duration(Duration::from_secs(secs))
 }
 
 fn line(node: &str, worker: &Worker) -> [String; 8] {
@@ -452,13 +458,32 @@ pub(super) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         if answers.success.iter().any(running) {
             continue;
         }
-        let mut report = report(json, found(&answers), &answers);
         let wrong: u64 = answers.success.values().flat_map(|findings| findings.wrong.values()).sum();
+        let mut report = report(json, found(&answers) + "\n" + &verdict(&answers, wrong), &answers);
         if wrong > 0 && report.refusal.is_none() {
-            report.refusal = Some(format!("{wrong} things are wrong; see above"));
+            report.refusal = Some(format!("verification found {wrong} problems"));
         }
         return Ok(report);
     }
+}
+
+fn pending_items(findings: &Verification) -> u64 {
+    findings.pending.iter().filter(|(kind, _)| *kind != DEAD_BYTES).map(|(_, count)| count).sum()
+}
+
+fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
+    let (nodes, silent) = (answers.success.len(), answers.error.len());
+    if wrong > 0 {
+        return format!(
+            "FAILED: {wrong} problems found. Run `hayloft repair tables` and `hayloft repair blocks`, then verify again.\n"
+        );
+    }
+    if silent > 0 || nodes == 0 {
+        return format!("INCOMPLETE: {silent} nodes did not answer; no problems found on {nodes} others.\n");
+    }
+    let is_pending = answers.success.values().any(|findings| !findings.pending.is_empty());
+    let pending = if is_pending { " Pending work is done in the background." } else { "" };
+    format!("OK: no problems found on {nodes} nodes.{pending}\n")
 }
 
 fn found(answers: &PerNode<Verification>) -> String {
@@ -473,19 +498,39 @@ fn found(answers: &PerNode<Verification>) -> String {
             findings.blocks.to_string(),
             human_size(findings.block_bytes),
             findings.wrong.values().sum::<u64>().to_string(),
-            findings.pending.values().sum::<u64>().to_string(),
+            pending_items(findings).to_string(),
         ]);
         for (what, found) in [("wrong", &findings.wrong), ("pending", &findings.pending)] {
             for (kind, count) in found {
                 *kinds.entry((what, kind)).or_default() += count;
             }
         }
-        samples.extend(findings.samples.iter().map(|sample| format!("  {}: {sample}\n", node.short())));
+        samples
+            .extend(findings.samples.iter().map(|sample| format!("  {}: {}\n", node.short(), shown(sample))));
     }
     let mut text = table.to_string();
     for ((what, kind), count) in kinds {
+        let count = if kind == DEAD_BYTES { human_size(count) } else { count.to_string() };
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{what}: {kind}: {count}");
     }
     text + &samples.concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verify_counts_bytes_apart_from_items_and_ends_with_a_verdict() {
+        let pending = [(DEAD_BYTES.to_owned(), 77_000), ("tombstone".to_owned(), 186)].into();
+        let success = [(NodeId([1; 32]), Verification { pending, ..Verification::default() })].into();
+        let mut answers = PerNode { success, error: BTreeMap::new() };
+        let text = found(&answers);
+        assert!(text.contains(" 186\npending: dead bytes in packed files: 77.0 kB\n"), "{text}");
+        assert!(verdict(&answers, 0).starts_with("OK"));
+        assert!(verdict(&answers, 2).starts_with("FAILED: 2"));
+        answers.error.insert(NodeId([2; 32]), "timeout".into());
+        assert!(verdict(&answers, 0).starts_with("INCOMPLETE"));
+    }
 }

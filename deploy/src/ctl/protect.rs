@@ -1,13 +1,16 @@
 //! Buckets for backups, and the way back: `hayloft bucket create --protect`, `hayloft bucket restore`.
 
 use super::find::find_bucket;
+use super::key::lifetime;
 use super::report::Report;
 use crate::client::{Client, read};
 use anyhow::Context as _;
 use clap::Args;
+use hayloft_common::config::size::{TimeUnit, format_duration, parse_whole};
+use hayloft_common::date::{read_iso, write_iso};
 use hayloft_proto::admin::{
-    BucketInfo, BucketKeyPermissions, BucketPermissions, Endpoint, KeyInfo, KeySettings, RestoreObjects,
-    RestoredObjects, UpdateBucket,
+    BucketInfo, BucketKeyPermissions, BucketPermissions, DeletedObjects, Endpoint, KeyInfo, KeySettings,
+    RestoreObjects, RestoredObjects, UpdateBucket,
 };
 use serde_json::{Value, json};
 
@@ -28,6 +31,14 @@ pub struct RestoreOptions {
     /// Do it; else it is only counted
     #[arg(long)]
     yes: bool,
+}
+
+/// Parses `--protect`. Lifecycle rules count whole days.
+pub(super) fn days(text: &str) -> Result<u32, String> {
+    let days = parse_whole(&format_duration(lifetime(text)?), TimeUnit::Days);
+    days.ok()
+        .and_then(|days| u32::try_from(days).ok())
+        .ok_or_else(|| "it must be whole days, such as 30d or 4w".to_owned())
 }
 
 /// What makes a bucket one in which `days` are left to take back whatever its keys do.
@@ -100,10 +111,10 @@ pub(super) async fn protect(
     let allow = BucketKeyPermissions { bucket_id: bucket.id, access_key_id, permissions };
     client.post(Endpoint::AllowBucketKey, &[], &allow).await?;
     let text = format!(
-        "Bucket {name} is made (id {id}). What is deleted or overwritten there can be had back for {days} days:\n\
+        "Bucket {name} created (id {id}). Deleted and overwritten objects can be restored for {days} days:\n\
          `hayloft bucket restore {name} --at TIME`.\n\n\
          Key for the backup program:\n  Access key id:     {}\n  Secret access key: {}\n\n\
-         No key can end this protection but one that owns the bucket: give none of those to a machine that is backed up.\n",
+         Only a key that owns the bucket can remove this protection: do not give such a key to a machine that is backed up.\n",
         key.access_key_id,
         key.secret_access_key.as_deref().unwrap_or("(not shown)"),
     );
@@ -135,21 +146,46 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
         let done: RestoredObjects = read(Endpoint::RestoreObjects, &json)?;
         sum.restored += done.restored;
         sum.removed += done.removed;
+        sum.still_deleted = sum.still_deleted.into_iter().chain(done.still_deleted).reduce(|a, b| {
+            DeletedObjects { count: a.count + b.count, first: a.first.min(b.first), last: a.last.max(b.last) }
+        });
+        // A relative time would move from page to page.
+        request.at = done.at.clone().unwrap_or(request.at);
+        sum.at = done.at;
         request.after = done.next;
         if request.after.is_none() {
             break;
         }
     }
     let (restored, removed) = (sum.restored, sum.removed);
-    let text = if options.yes {
-        format!("{restored} objects are what they were; {removed} that came later are deleted.\n")
-    } else {
-        format!(
-            "{restored} objects would become what they were; {removed} that came later would be deleted.\n\
-             Nothing is done yet: repeat the command with --yes to do it.\n"
-        )
+    let outcome = match (options.yes, restored + removed) {
+        (_, 0) => "Nothing to restore: 0 objects would change.\n".to_owned(),
+        (true, _) => format!("Restored {restored} objects and deleted {removed} newer ones.\n"),
+        (false, _) => format!(
+            "Would restore {restored} objects and delete {removed} newer ones.\n\
+             Nothing was changed: repeat the command with --yes to do it.\n"
+        ),
     };
+    let text = outcome + &restore_hints(&bucket, &sum);
     Ok(Report::new(serde_json::to_value(sum)?, text))
+}
+
+/// Explains a restore that finds less than the operator probably expects.
+fn restore_hints(bucket: &BucketInfo, sum: &RestoredObjects) -> String {
+    let Some(at) = &sum.at else { return String::new() };
+    let mut text = String::new();
+    if read_iso(at) < read_iso(&bucket.created) {
+        text = format!("The bucket was created at {}, after the requested time {at}.\n", bucket.created);
+    }
+    let Some(DeletedObjects { count, first, last }) = &sum.still_deleted else { return text };
+    if sum.restored > 0 && last <= at {
+        return text;
+    }
+    let before = write_iso(read_iso(first).unwrap_or_default().saturating_sub(1));
+    format!(
+        "{text}{count} deleted objects did not exist at {at}. They were deleted between {first} and {last}.\n\
+         To restore them, choose a time before their deletion, such as --at {before}\n"
+    )
 }
 
 #[cfg(test)]

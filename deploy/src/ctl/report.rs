@@ -1,7 +1,9 @@
 //! What commands give back, and how they show it.
 
 use super::table::shown;
+use hayloft_common::config::size::human_duration;
 use serde_json::Value;
+use std::time::Duration;
 
 /// What a command found or did.
 #[derive(Debug)]
@@ -20,13 +22,13 @@ impl Report {
     }
 }
 
+/// Prints a warning on standard error, where it does not disturb `--json`.
+pub(super) fn warn(text: &str) {
+    eprintln!("hayloft: warning: {}", shown(text));
+}
+
 pub(super) fn ago(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s ago"),
-        120..7200 => format!("{} min ago", seconds / 60),
-        7200..172_800 => format!("{} h ago", seconds / 3600),
-        _ => format!("{} days ago", seconds / 86_400),
-    }
+    format!("{} ago", human_duration(Duration::from_secs(seconds)))
 }
 
 /// Lines of `name: value`, aligned.

@@ -5,6 +5,7 @@ use super::report::Report;
 use super::table::Table;
 use crate::client::{Client, read};
 use clap::{Args, Subcommand};
+use hayloft_common::config::size::{TimeUnit, parse_whole};
 use hayloft_common::schema::setting::{Schedule, Snapshots};
 use hayloft_proto::admin::{
     BucketSnapshot, CreateBucketSnapshot, DeleteBucketSnapshot, Endpoint, ScheduleBucketSnapshots,
@@ -48,13 +49,18 @@ enum SnapshotCommand {
     Schedule {
         /// Name or id of the bucket
         bucket: String,
-        /// Hours from one to the next; 0: no more are taken
-        #[arg(long, value_name = "HOURS")]
+        /// Interval in whole hours, such as 6h or 1d; a bare number is hours, and 0 stops the schedule
+        #[arg(long, value_name = "TIME", value_parser = hours)]
         every: u32,
         /// How many are kept
         #[arg(long, default_value_t = 30)]
         keep: u32,
     },
+}
+
+fn hours(text: &str) -> Result<u32, String> {
+    let hours = parse_whole(text, TimeUnit::Hours).map_err(|error| error.to_string())?;
+    u32::try_from(hours).map_err(|_| "the interval is too long".to_owned())
 }
 
 pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::Result<Report> {

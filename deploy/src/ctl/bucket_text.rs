@@ -1,0 +1,201 @@
+//! Buckets as text for people.
+
+use super::report::{Report, fields, rights};
+use super::table::{Table, shown};
+use hayloft_common::config::size::human_size;
+use hayloft_proto::admin::{BucketInfo, BucketListItem, BucketProperties, FeatureState};
+use serde_json::Value;
+
+pub(super) fn report((json, bucket): (Value, BucketInfo)) -> Report {
+    Report::new(json, show(&bucket))
+}
+
+pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
+    if buckets.is_empty() {
+        return "There are no buckets: create one with `hayloft bucket create NAME`.\n".into();
+    }
+    let mut table = Table::new(&[
+        "Names",
+        "Properties",
+        ">Objects",
+        ">Size",
+        ">Size limit",
+        "Created",
+        "ID",
+        "Names for one key",
+    ]);
+    for bucket in buckets {
+        let local: Vec<_> = bucket
+            .local_aliases
+            .iter()
+            .map(|local| format!("{}:{}", local.access_key_id, local.alias))
+            .collect();
+        let size = bucket.size;
+        table.row([
+            bucket.global_aliases.join(", "),
+            bucket.access.as_ref().map(|access| access.labels.join(", ")).unwrap_or_default(),
+            size.map(|size| size.objects.to_string()).unwrap_or_default(),
+            size.map(|size| human_size(size.bytes)).unwrap_or_default(),
+            size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
+            bucket.created.get(..10).unwrap_or(&bucket.created).to_owned(),
+            bucket.id.to_string()[..16].to_owned(),
+            local.join(", "),
+        ]);
+    }
+    table.to_string()
+}
+
+fn show(bucket: &BucketInfo) -> String {
+    let quota = |value: Option<u64>, show: fn(u64) -> String| value.map_or("none".into(), show);
+    let items = match (bucket.items, bucket.item_bytes) {
+        (Some(items), Some(bytes)) => format!("{items} ({})", human_size(bytes)),
+        _ => "not known now: too few nodes answer".into(),
+    };
+    let mut pairs = vec![
+        ("Bucket id", bucket.id.to_string()),
+        ("Names", bucket.global_aliases.join(", ")),
+        ("Created", bucket.created.clone()),
+        ("Objects", bucket.objects.to_string()),
+        ("Size", format!("{} ({} bytes)", human_size(bucket.bytes), bucket.bytes)),
+        (
+            "Unfinished uploads",
+            format!(
+                "{} ({} multipart, {} parts, {})",
+                bucket.unfinished_uploads,
+                bucket.unfinished_multipart_uploads,
+                bucket.unfinished_multipart_upload_parts,
+                human_size(bucket.unfinished_multipart_upload_bytes)
+            ),
+        ),
+        ("Website", website(bucket)),
+        ("K2V items", items),
+        ("Size limit", quota(bucket.quotas.max_size, human_size)),
+        ("Object limit", quota(bucket.quotas.max_objects, |value| value.to_string())),
+        ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
+        ("Versioning", versioning(bucket).into()),
+    ];
+    pairs.extend(bucket.access.iter().flat_map(|access| properties(&access.properties)));
+    format!("{}\n{}{}", fields(&pairs), access(bucket), settings(bucket))
+}
+
+pub(super) fn versioning(bucket: &BucketInfo) -> &'static str {
+    match bucket.settings.get("versioning").and_then(|setting| setting["Status"].as_str()) {
+        Some("Enabled") => "enabled",
+        Some(_) => "suspended (existing versions are kept, new ones are not)",
+        None => "off",
+    }
+}
+
+fn website(bucket: &BucketInfo) -> String {
+    let Some(site) = &bucket.website_config else { return "no".into() };
+    if site.index_document.is_empty() {
+        return "yes (redirects all requests)".into();
+    }
+    let error = site.error_document.as_deref().unwrap_or("none");
+    format!("yes (index document {}, error document {error})", site.index_document)
+}
+
+pub(super) fn website_report(bucket: &BucketInfo) -> String {
+    let mut pairs = vec![("Website", website(bucket))];
+    pairs.extend(bucket.access.iter().map(|access| ("Anonymous access", access.anonymous.summary.clone())));
+    fields(&pairs)
+}
+
+fn properties(bucket: &BucketProperties) -> Vec<(&'static str, String)> {
+    if let Some(error) = &bucket.error {
+        return vec![("Settings", format!("unreadable, so all requests fail: {error}"))];
+    }
+    let public = match (bucket.public, bucket.public_object_acls) {
+        (true, _) => "YES (see anonymous access below)",
+        (false, true) => "no (single objects can be, by their own ACL)",
+        (false, false) => "no",
+    };
+    let protected = match (bucket.protection, bucket.noncurrent_days) {
+        (FeatureState::Off, _) => "no".into(),
+        (FeatureState::Suspended, _) => "NO: versioning is suspended".into(),
+        (FeatureState::Enabled, None) => "yes (keys cannot delete versions)".into(),
+        (FeatureState::Enabled, Some(days)) => {
+            format!("yes (keys cannot delete versions; old ones expire after {days} days)")
+        }
+    };
+    let lock = if bucket.object_lock { "enabled" } else { "off" };
+    vec![("Object lock", lock.into()), ("Protected", protected), ("Public", public.into())]
+}
+
+/// Keys with their rights, and everyone's effective access. A gateway of release 0.2 reports only the rights.
+fn access(bucket: &BucketInfo) -> String {
+    let mut table = Table::new(&["Rights", "Key", "Name", "Local name", "Effective access"]);
+    let effective = bucket.access.as_ref().map_or(&[][..], |access| &access.keys);
+    let without_rights =
+        |id: &str, name: &str, summary: &str| ["---", id, name, "", summary].map(str::to_owned);
+    if let Some(access) = &bucket.access {
+        for (who, access) in [("(anonymous)", &access.anonymous), ("(any other key)", &access.other_keys)] {
+            if !access.grants.is_empty() {
+                table.row(without_rights(who, "", &access.summary));
+            }
+        }
+    }
+    for key in &bucket.keys {
+        let found = effective.iter().find(|other| other.access_key_id == key.access_key_id);
+        table.row([
+            rights(key.permissions),
+            key.access_key_id.clone(),
+            key.name.clone(),
+            key.bucket_local_aliases.join(", "),
+            found.map(|key| key.access.summary.clone()).unwrap_or_default(),
+        ]);
+    }
+    for key in effective {
+        if bucket.keys.iter().all(|other| other.access_key_id != key.access_key_id) {
+            table.row(without_rights(&key.access_key_id, &key.name, &key.access.summary));
+        }
+    }
+    if table.is_empty() {
+        "Access: no keys. Grant access with `hayloft bucket allow`.\n".into()
+    } else {
+        table.to_string()
+    }
+}
+
+/// Each setting as indented JSON that `bucket set` takes back.
+fn settings(bucket: &BucketInfo) -> String {
+    let show = |(name, value): (&String, &Value)| {
+        let policy = value["Policy"].as_str().map(|text| text.trim_start_matches('\u{feff}'));
+        let policy: Option<Value> = policy.and_then(|text| serde_json::from_str(text).ok());
+        let json = format!("{:#}", policy.as_ref().unwrap_or(value));
+        let lines = json.lines().map(|line| format!("  {}\n", shown(line)));
+        format!("\n{}:\n{}", shown(name), lines.collect::<Vec<_>>().concat())
+    };
+    bucket.settings.iter().filter(|(name, _)| *name != "versioning").map(show).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_bucket_is_shown_with_size_and_keys() {
+        let bucket = json!({
+            "id": "cd".repeat(16), "created": "2030-01-01T00:00:00Z", "globalAliases": ["photos"], "keys": [
+                {"accessKeyId": "GK1", "name": "app", "bucketLocalAliases": ["pics"],
+                 "permissions": {"read": true, "write": true, "owner": false}}],
+            "websiteAccess": false, "quotas": {"maxSize": 1000, "maxObjects": null}, "objects": 2, "bytes": 1500,
+            "monotonicReads": true, "items": 7, "itemBytes": 2000,
+            "unfinishedUploads": 0, "unfinishedMultipartUploads": 0, "unfinishedMultipartUploadParts": 0,
+            "unfinishedMultipartUploadBytes": 0,
+        });
+        let text = show(&serde_json::from_value(bucket).unwrap());
+        assert!(text.contains("Size:               1.5 kB (1500 bytes)\n"), "{text}");
+        assert!(text.contains("K2V items:          7 (2.0 kB)\n"), "{text}");
+        assert!(text.contains("Size limit:         1.0 kB\n"), "{text}");
+        assert!(text.contains("Object limit:       none\n"), "{text}");
+        assert!(text.contains("Monotonic reads:    on\n"), "{text}");
+        assert!(text.contains("RW-     GK1  app   pics\n"), "{text}");
+    }
+
+    #[test]
+    fn an_empty_list_says_what_to_do() {
+        assert!(show_list(&[]).contains("hayloft bucket create"));
+    }
+}
