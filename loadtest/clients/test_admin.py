@@ -150,3 +150,18 @@ def test_existing_keys_are_obtained_only_with_their_own_scope(cluster: Cluster) 
     done(cluster, f"DeleteKey?id={key['accessKeyId']}", {})
     for token in (manager, trusted):
         done(cluster, f"DeleteAdminToken?id={token['id']}", {})
+
+
+def test_the_id_of_self_names_a_node_at_every_endpoint(cluster: Cluster) -> None:
+    [(node, info)] = done(cluster, "GetNodeInfo?node=self")["success"].items()
+    assert info["nodeId"] == node
+    for path, body in [("GetNodeInfo", None), ("GetNodeStatistics", None), ("ListBlockErrors", None), ("ListWorkers", {})]:
+        assert list(done(cluster, f"{path}?node={node}", body)["success"]) == [node], path
+
+
+def test_set_worker_variable_answers_with_variable_and_value(cluster: Cluster) -> None:
+    name = "scrub-tranquility"
+    value = next(iter(done(cluster, "GetWorkerVariable?node=*", {"variable": name})["success"].values()))[name]
+    request = {"variable": name, "value": value}
+    assert list(done(cluster, "SetWorkerVariable?node=*", request)["success"].values()) == [request | {name: value}] * 3
+    assert list(done(cluster, "SetWorkerVariable?node=*", request, agent=GENERATED)["success"].values()) == [request] * 3

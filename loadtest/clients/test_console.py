@@ -13,10 +13,11 @@ from axe_playwright_python.sync_playwright import Axe
 from conftest import Cluster, wait_for
 from oidc_provider import Behaviour, Provider
 from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
+from test_admin import call
 
 # Bytes of the file that is uploaded in parts. The whole case: HAYLOFT_UPLOAD=5e9, on a disk with room for ten times that.
 UPLOAD = int(float(os.environ.get("HAYLOFT_UPLOAD", 120e6)))
-PAGES = ["", "cluster", "layout", "buckets", "objects/dev", "settings/dev", "keys", "work", "events"]
+PAGES = ["", "cluster", "layout", "buckets", "objects/dev", "settings/dev", "keys", "tokens", "work", "events"]
 # Where pictures of the pages are put, if anywhere.
 PICTURES = os.environ.get("HAYLOFT_PICTURES")
 
@@ -145,10 +146,60 @@ def test_buckets_files_and_versions(home: Cluster, operator: BrowserContext, tmp
     page.get_by_role("button", name="Make the link").click()
     shared = page.get_by_label("the link", exact=True).inner_text()
     assert urllib.request.urlopen(shared).read() == b"shared"
+    expect(page.get_by_text("works only on this machine")).to_be_visible()
     with page.expect_download() as download:
         page.evaluate("location.href = 'archive?bucket=dev&prefix='")
     archive = zipfile.ZipFile(io.BytesIO(download.value.path().read_bytes()))
     assert archive.testzip() is None and archive.read("shared & sound.txt") == b"shared"
+    page.close()
+
+
+def test_access_is_shown_on_bucket_and_key_pages(home: Cluster, operator: BrowserContext) -> None:
+    home.ctl("key", "create", "<i>scanner")
+    home.ctl("bucket", "create", "inbox")
+    home.ctl("bucket", "allow", "inbox", "--create", "--key", "<i>scanner")
+    home.ctl("bucket", "publish", "inbox", "--prefix", "open/")
+    page = opened(home, operator, "buckets")
+    expect(page.get_by_role("row", name="inbox")).to_contain_text("public")
+    page.get_by_label("Settings of inbox").click()
+    expect(page.get_by_role("row", name="Anonymous")).to_contain_text("read open/* (policy)")
+    expect(page.get_by_role("row", name="<i>scanner")).to_contain_text("write without overwriting (policy)")
+    # The policy is edited as the document itself.
+    page.get_by_text("Edit", exact=True).click()
+    editor = page.get_by_label("Its value")
+    editor.fill(editor.input_value().replace("open/", "shared/"))
+    page.get_by_role("button", name="Save").click()
+    expect(page.get_by_role("row", name="Anonymous")).to_contain_text("read shared/* (policy)")
+    page.get_by_role("link", name="Keys").click()
+    page.get_by_role("button", name="<i>scanner").click()
+    expect(page.get_by_role("dialog").get_by_role("row", name="inbox")).to_contain_text("write without overwriting")
+    page.close()
+
+
+def test_suspending_a_protected_bucket_is_confirmed(home: Cluster, operator: BrowserContext) -> None:
+    home.ctl("bucket", "create", "vault", "--protect", "30d")
+    page = opened(home, operator, "settings/vault")
+    expect(page.get_by_text("expire after 30 days")).to_be_visible()
+    page.get_by_role("button", name="Suspend versioning").click()
+    assert home.ctl("bucket", "info", "vault")["access"]["protection"] == "enabled"
+    page.get_by_role("dialog").get_by_role("button", name="Suspend").click()
+    expect(page.get_by_text("protection suspended")).to_be_visible()
+    page.close()
+
+
+def test_admin_tokens_are_created_and_deleted(home: Cluster, operator: BrowserContext) -> None:
+    page = opened(home, operator, "tokens")
+    page.get_by_role("button", name="New token").click()
+    page.get_by_label("Name", exact=True).fill("monitor")
+    page.get_by_label("Scope").fill("GetClusterHealth, Metrics")
+    page.get_by_role("button", name="Create").click()
+    secret = page.get_by_label("the secret", exact=True).inner_text()
+    assert [call(home, path, token=secret)[0] for path in ("GetClusterHealth", "ListKeys")] == [200, 403]
+    page.get_by_role("button", name="Close").click()
+    page.get_by_role("button", name="Delete monitor").click()
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    expect(page.get_by_role("row", name="monitor")).to_be_hidden()
+    assert call(home, "GetClusterHealth", token=secret)[0] == 403
     page.close()
 
 
