@@ -1,0 +1,69 @@
+"""The sandbox's `systemctl`: runs the `ExecStart` of the units in deploy/systemd and waits until they are ready."""
+
+import os
+import pathlib
+import re
+import signal
+import socket
+import subprocess
+import sys
+import time
+
+UNITS = pathlib.Path(__file__).resolve().parents[3] / "deploy/systemd"
+
+
+def running(unit: str) -> int | None:
+    try:
+        pid = int(pathlib.Path(f"/run/{unit}.pid").read_text())
+        state = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    return None if state == "Z" else pid
+
+
+def start(unit: str) -> None:
+    if running(unit):
+        return
+    (command,) = re.findall(r"(?m)^ExecStart=(.*)$", (UNITS / f"{unit}.service").read_text())
+    address = f"/run/{unit}.{os.getpid()}.notify"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices, open(f"/var/log/{unit}.log", "ab") as log:
+        notices.bind(address)
+        notices.settimeout(0.1)
+        # Like a service, the daemon does not inherit the variables of the operator's shell.
+        environment = {name: os.environ[name] for name in ("PATH", "AWS_LC_SYS_NO_JITTER_ENTROPY")}
+        daemon = subprocess.Popen(command.split(), env={**environment, "NOTIFY_SOCKET": address}, stdout=log, stderr=log)
+        pathlib.Path(f"/run/{unit}.pid").write_text(str(daemon.pid))
+        while daemon.poll() is None:
+            try:
+                if b"READY=1" in notices.recv(4096):
+                    return
+            except TimeoutError:
+                continue
+    sys.exit(f"{unit} exited with code {daemon.returncode}")
+
+
+def stop(unit: str) -> None:
+    if pid := running(unit):
+        os.kill(pid, signal.SIGTERM)
+    while running(unit):
+        time.sleep(0.05)
+
+
+def main() -> None:
+    match sys.argv[1:]:
+        case ["enable", "--now", *units] | ["start", *units]:
+            for unit in units:
+                start(unit)
+        case ["stop", unit]:
+            stop(unit)
+        case ["restart", unit]:
+            stop(unit)
+            start(unit)
+        case ["reload", unit] if pid := running(unit):
+            os.kill(pid, signal.SIGHUP)
+        case _:
+            sys.exit(f"the sandbox's systemctl cannot do this: {sys.argv[1:]}")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,142 @@
+"""Reads the manual's pages: code blocks, test markers, `hayloft` commands and links.
+
+Markers are HTML comments on lines of their own, so readers don't see them:
+
+    <!-- test: COMMANDS -->     shell commands that the test runs at this point, to set something up or check a result
+    <!-- not run: REASON -->    directly before a shell block that cannot run in the sandbox
+
+Every other `sh` block is run. The latest block in another language is the file `$BLOCK` for later markers.
+"""
+
+import pathlib
+import re
+import shlex
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+# A block in any other language is an error, so that a shell block cannot escape the test as `bash` or `console`.
+DATA_LANGUAGES = {"caddyfile", "crontab", "ini", "json", "nginx", "text", "toml"}
+PROGRAMS = {"hayloft", "hayloft-gateway", "hayloft-storage"}
+
+ELEMENT = re.compile(
+    r"^(?P<indent> *)(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<code>.*?)^ *(?P=fence) *$|<!--(?P<comment>.*?)-->",
+    re.MULTILINE | re.DOTALL,
+)
+
+
+class PageError(Exception):
+    """A page has a block or marker that the test would not cover."""
+
+
+@dataclass(frozen=True)
+class Block:
+    line: int
+    language: str
+    text: str
+    not_run: str | None = None
+
+
+def blocks(page: str) -> list[Block]:
+    """The page's code blocks in order. A `test:` marker counts as a shell block."""
+    found: list[Block] = []
+    reason, end = None, 0
+    for match in ELEMENT.finditer(page):
+        line = page.count("\n", 0, match.start()) + 1
+        if reason and (match["language"] != "sh" or page[end : match.start()].strip()):
+            raise PageError(f"line {line}: a `not run` marker must stand directly before an `sh` block")
+        end = match.end()
+        if match["fence"]:
+            if match["language"] not in {"sh", *DATA_LANGUAGES}:
+                raise PageError(f"line {line}: the block's language must be `sh` or one of {sorted(DATA_LANGUAGES)}")
+            code = re.sub(rf"(?m)^{match['indent']}", "", match["code"])
+            found.append(Block(line + 1, match["language"], code, reason))
+            reason = None
+            continue
+        kind, _, text = (part.strip() for part in match["comment"].partition(":"))
+        if kind == "test" and text:
+            found.append(Block(line, "sh", text + "\n"))
+        elif kind == "not run" and text:
+            reason = text
+        else:
+            raise PageError(f"line {line}: a comment must be `test: COMMANDS` or `not run: REASON`")
+    if reason:
+        raise PageError("the last `not run` marker has no block")
+    if stray := re.search(r"```|~~~|(?<=\n\n)(?: {4}|\t)\S.*", prose(page)):
+        raise PageError(f"code outside a closed fence: {stray[0]}")
+    return found
+
+
+def prose(page: str) -> str:
+    return ELEMENT.sub("", page)
+
+
+def commands(block: Block) -> Iterator[tuple[int, str]]:
+    """The complete shell commands of a block, with their line numbers."""
+    pending, start = "", block.line
+    for number, line in enumerate(block.text.splitlines(keepends=True), block.line):
+        if not pending and (not line.strip() or line.startswith("#")):
+            continue
+        start = start if pending else number
+        pending += line
+        # Bash only warns about an unfinished here-document, and accepts a trailing backslash.
+        syntax = subprocess.run(["bash", "-n"], input=pending, capture_output=True, text=True)
+        if syntax.returncode == 0 and not syntax.stderr and not pending.endswith("\\\n"):
+            yield start, pending
+            pending = ""
+    if pending:
+        raise PageError(f"line {start}: incomplete or invalid shell command")
+
+
+def script(name: str, page: str) -> str:
+    """A Bash script that runs the page and stops at the first command that fails."""
+    lines = []
+    for block in blocks(page):
+        if block.language != "sh":
+            lines.append(f'printf %s {shlex.quote(block.text)} > "$BLOCK"')
+        elif not block.not_run:
+            for number, command in commands(block):
+                lines.append(f"echo == ${{SECONDS}}s {shlex.quote(f'{name}:{number}: {command.strip()}')}")
+                # `set -e` alone ignores a failure on the left of `&&`.
+                lines.append(command + "(exit $?)")
+    return "\n".join(lines) + "\n"
+
+
+def hayloft_calls(command: str) -> Iterator[list[str]]:
+    """The words of each call of a Hayloft program in a shell command, without redirections."""
+    lexer = shlex.shlex(command.replace("\\\n", " "), posix=True, punctuation_chars=True)
+    lexer.whitespace_split = True
+    call: list[str] = []
+    previous = ""
+    for word in [*lexer, ";"]:
+        if word and not word.strip("();<>|&"):
+            if call:
+                yield call[:-1] if word[0] in "<>" and call[-1] == "2" else call
+            call = []
+        elif call:
+            call.append(word)
+        elif word in PROGRAMS and (not previous.strip("();|&") or "=" in previous or previous in {"sudo", "hayloft"}):
+            call = [word]
+        elif "$(" in word:
+            yield from hayloft_calls(word[word.index("$(") + 1 :])
+        previous = word
+
+
+def inline_calls(page: str) -> Iterator[list[str]]:
+    """The calls of Hayloft programs in the page's running text and tables."""
+    for span in re.findall(r"`([^`]+)`", prose(page)):
+        if re.search(r"\bhayloft\S* ", span):
+            yield from hayloft_calls(span)
+
+
+def links(page: str) -> Iterator[tuple[str, str]]:
+    """The path and anchor of each relative link."""
+    for target in re.findall(r"\]\(([^)\s]+)\)", prose(page)):
+        if "://" not in target:
+            path, _, anchor = target.partition("#")
+            yield path, anchor
+
+
+def anchors(path: pathlib.Path) -> set[str]:
+    headings = re.findall(r"(?m)^#+ (.*)$", prose(path.read_text()))
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}

@@ -1,0 +1,212 @@
+"""Runs the manual's commands as its pages print them, so that they cannot drift from the product.
+
+Each page runs from top to bottom in a sandbox of its own (`manual/sandbox.py`), and every command must exit with 0.
+`manual_pages.py` describes the markers that pages use, and `manual/fixtures.sh` has the functions that markers call.
+"""
+
+import functools
+import itertools
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable
+
+import manual_pages
+import pytest
+from conftest import BIN, ROOT
+from manual.sandbox import UNSHARE
+from manual_pages import PageError
+
+DOCS = ROOT / "deploy/docs"
+SUPPORT = pathlib.Path(__file__).resolve().parent / "manual"
+NOT_COVERED = {"moving-in.md", "migration.md"}
+PAGES = [ROOT / "README.md", *sorted(page for page in DOCS.glob("*.md") if page.name not in NOT_COVERED)]
+OPTIONAL_TOOLS = ["nginx", "caddy"]
+
+Sandbox = Callable[[str], subprocess.CompletedProcess[str]]
+
+
+def name(page: pathlib.Path) -> str:
+    return str(page.relative_to(ROOT))
+
+
+def has_commands_to_run(page: pathlib.Path) -> bool:
+    try:
+        return any(block.language == "sh" and not block.not_run for block in manual_pages.blocks(page.read_text()))
+    except PageError:
+        return True  # The page's own test reports it.
+
+
+@pytest.fixture
+def sandbox(tmp_path: pathlib.Path) -> Sandbox:
+    probe = subprocess.run([*UNSHARE, "true"], capture_output=True, text=True)
+    if probe.returncode != 0:
+        pytest.skip(f"the sandbox needs user namespaces: {probe.stderr}")
+    tools = [path for tool in ["rclone", "restic", *OPTIONAL_TOOLS] if (path := shutil.which(tool))]
+    directories = [str(BIN.resolve()), "/usr/bin", "/bin", "/usr/sbin", "/sbin", *map(os.path.dirname, tools)]
+    environment = {
+        "PATH": ":".join(directories),
+        "HOME": "/root",
+        "PYTHON": sys.executable,
+        "REPOSITORY": str(ROOT),
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "AWS_LC_SYS_NO_JITTER_ENTROPY": "1",
+    }
+    (tmp_path / "root").mkdir()
+
+    def run(script: str) -> subprocess.CompletedProcess[str]:
+        (tmp_path / "page.sh").write_text((SUPPORT / "fixtures.sh").read_text() + script)
+        shared = [ROOT, sys.prefix, sys.base_prefix, *directories]
+        # `timeout` rather than Python's, so that a page that hangs still shows how far it got.
+        command = ["timeout", "-s", "KILL", "300", sys.executable, SUPPORT / "sandbox.py", tmp_path / "root"]
+        return subprocess.run(
+            [*command, tmp_path / "page.sh", *shared],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            errors="replace",
+        )
+
+    return run
+
+
+def assert_succeeds(result: subprocess.CompletedProcess[str]) -> None:
+    print(result.stdout)
+    assert result.returncode == 0, re.findall(r"(?m)^== .*", result.stdout)[-1:]
+
+
+@pytest.mark.parametrize("page", [page for page in PAGES if has_commands_to_run(page)], ids=name)
+def test_the_commands_of_a_page_succeed(page: pathlib.Path, sandbox: Sandbox) -> None:
+    assert_succeeds(sandbox(manual_pages.script(name(page), page.read_text())))
+
+
+@pytest.mark.parametrize(("proxy", "language"), [("nginx", "nginx"), ("caddy", "caddyfile")])
+def test_a_proxy_configuration_passes_signed_uploads(proxy: str, language: str, sandbox: Sandbox) -> None:
+    if not shutil.which(proxy):
+        pytest.skip(f"{proxy} is not installed")
+    (block,) = (block for block in manual_pages.blocks((DOCS / "tls.md").read_text()) if block.language == language)
+    page = f"```{language}\n{block.text}```\n<!-- test: cluster; certificate; start_{proxy}; upload_through_proxy -->\n"
+    assert_succeeds(sandbox(manual_pages.script(proxy, page)))
+
+
+@functools.cache
+def parse(*words: str) -> subprocess.CompletedProcess[str]:
+    """The parser checks all arguments before `--help`, and then prints the help instead of running the command."""
+    own = words[: words.index("--")] if "--" in words else words
+    # Shell variables get a value that is valid as a name, an ID and a hash.
+    arguments = ["0" * 64 if word.startswith("$") else word for word in own[1:]]
+    return subprocess.run([BIN / own[0], *arguments, "--help"], capture_output=True, text=True)
+
+
+def missing_arguments(words: list[str]) -> list[str]:
+    """What the usage line requires and the call lacks. `--help` turns the parser's own check of this off."""
+    help_text = parse(*words).stdout
+    usage = re.findall(r"(?m)^Usage: \S+(.*)$", help_text)[0]
+    required = re.findall(r"(?<![\[<|])(--[\w-]+)", usage)
+    options_with_value = set(re.findall(r"(?:(-\w), )?(--[\w-]+) <", help_text))
+    takes_value = {spelling for option in options_with_value for spelling in option if spelling}
+    given = [word for before, word in itertools.pairwise(words) if word[:1] != "-" and before not in takes_value]
+    expected = re.sub(r"\[.*?\]\.*|<-.*>|--[\w-]+( <\S+)?|--", "", usage).split()
+    return [option for option in required if option not in words] + expected[len(given) :]
+
+
+def usage_errors(page: str) -> list[str]:
+    """Errors in the `hayloft` commands that are not run. Running text may name a command without its arguments."""
+    complete = [
+        call
+        for block in manual_pages.blocks(page)
+        if block.not_run
+        for _, command in manual_pages.commands(block)
+        for call in manual_pages.hayloft_calls(command)
+    ]
+    errors = []
+    for call in [*complete, *manual_pages.inline_calls(page)]:
+        if parse(*call).returncode != 0:
+            errors.append(f"{' '.join(call)}: {parse(*call).stderr}")
+        elif call in complete and (missing := missing_arguments(call)):
+            errors.append(f"{' '.join(call)}: lacks {missing}")
+        elif call[1:3] == ["layout", "apply"] and "--version" not in call:
+            errors.append(f"{' '.join(call)}: applies nothing without --version")
+    return errors
+
+
+@pytest.mark.parametrize("page", PAGES, ids=name)
+def test_commands_that_are_not_run_parse(page: pathlib.Path) -> None:
+    assert usage_errors(page.read_text()) == []
+
+
+def test_links_into_and_out_of_the_manual_resolve() -> None:
+    broken = []
+    for page in {*PAGES, *ROOT.glob("*/README.md"), *ROOT.glob("*/docs/*.md"), *ROOT.glob("deploy/*/README.md")}:
+        for path, anchor in manual_pages.links(page.read_text()):
+            target = (page.parent / path).resolve() if path else page
+            if target.name in NOT_COVERED or not (page in PAGES or target in PAGES):
+                continue
+            if not target.exists() or (anchor and anchor not in manual_pages.anchors(target)):
+                broken.append(f"{name(page)}: {path}#{anchor}")
+    assert broken == []
+
+
+def test_the_index_lists_every_page() -> None:
+    listed = {path for path, _ in manual_pages.links((DOCS / "README.md").read_text())}
+    assert {page.name for page in PAGES} - listed == {"README.md"}
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        "```bash\nhayloft status\n```\n",
+        "```\nhayloft status\n```\n",
+        "```sh\nhayloft status\n",
+        "Run:\n\n    hayloft status\n",
+        "<!-- not run: -->\n```sh\nhayloft status\n```\n",
+        "<!-- not run: slow -->\nText.\n```sh\nhayloft status\n```\n",
+        "<!-- skip -->\n```sh\nhayloft status\n```\n",
+        "```sh\nhayloft status 'open\n```\n",
+    ],
+)
+def test_a_block_cannot_escape_the_test(page: str) -> None:
+    with pytest.raises(PageError):
+        manual_pages.script("page", page)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "hayloft stats-of-nothing",
+        "hayloft layout apply",
+        "hayloft node replace old --apply",
+        "hayloft bucket allow photos --read",
+        "sudo -u hayloft hayloft-storage accept-disk --config storage.toml",
+        "true && NAME=value hayloft health --no-such-flag > log",
+        'echo "$(hayloft key info)"',
+    ],
+)
+def test_a_wrong_command_is_found_without_running_it(command: str) -> None:
+    assert len(usage_errors(f"<!-- not run: example -->\n```sh\n{command}\n```\n")) == 1
+
+
+@pytest.mark.parametrize("command", ["false", "false && true", "false | cat", "x=$(false)", "false; true"])
+def test_a_failing_command_fails_its_page(command: str, sandbox: Sandbox) -> None:
+    result = sandbox(manual_pages.script("page", f"```sh\necho first\n{command}\necho last\n```\n"))
+    assert result.returncode == 1
+    assert "first" in result.stdout.split()
+    assert "last" not in result.stdout.split()
+
+
+def test_the_sandbox_is_cut_off_from_the_host(sandbox: Sandbox, tmp_path: pathlib.Path) -> None:
+    script = f"""
+        mkdir -p {tmp_path}
+        touch {tmp_path}/written
+        for path in /usr /etc/ssl /proc/sys/kernel/hostname "$REPOSITORY"; do fails test -w "$path"; done
+        test "$(readlink /proc/self/ns/net)" != "{os.readlink("/proc/self/ns/net")}"
+        test "$(wc -l </proc/net/route)" -le 1
+        test $$ = 1
+    """
+    assert_succeeds(sandbox(script))
+    assert not (tmp_path / "written").exists()
