@@ -1,4 +1,4 @@
-# Alerts of Hayloft for Prometheus. What each means and what to do: deploy/docs/watching.md
+# Alerts of Hayloft for Prometheus. What each means and what to do: deploy/docs/monitoring.md
 groups:
   - name: hayloft
     rules:

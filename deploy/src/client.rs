@@ -108,7 +108,13 @@ impl Client {
         connector.set_keepalive(Some(TIMEOUT));
         connector.set_connect_timeout(Some(Duration::from_secs(10)));
         let http = HttpClient::builder(TokioExecutor::new()).build(connector);
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), authorization, no_token: None, http, timeout: TIMEOUT })
+        Ok(Self {
+            url: url.trim_end_matches('/').to_owned(),
+            authorization,
+            no_token: None,
+            http,
+            timeout: TIMEOUT,
+        })
     }
 
     #[must_use]

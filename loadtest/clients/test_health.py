@@ -62,7 +62,7 @@ def test_alerts_and_dashboard_ask_for_what_is_there(cluster: Cluster, s3: Any, b
     # Only a gateway with TLS has a certificate.
     known = families | {f"{family}_bucket" for family in families} | {"hayloft_certificate_end_seconds"}
     assert names - known - {"histogram_quantile", "role_zone", "api_endpoint", "status_code", "rpc_endpoint"} == set()
-    manual = (ROOT / "deploy/docs/watching.md").read_text()
+    manual = (ROOT / "deploy/docs/monitoring.md").read_text()
     assert re.findall(r"^\| `(Hayloft\w+)`", manual, re.MULTILINE) == [alert["alert"] for alert in alerts]
 
 

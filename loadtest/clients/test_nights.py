@@ -1,4 +1,4 @@
-"""Bad nights, played as `deploy/docs/ways-back.md` says. (The cases that take long are scenarios of `hayloft-loadtest`.)"""
+"""The procedures of `deploy/docs/disaster-recovery.md` and `security.md`. The long ones are `hayloft-loadtest` scenarios."""
 
 import os
 import pathlib

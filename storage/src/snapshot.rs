@@ -9,7 +9,7 @@
 //! well, an operator says that what is here is to be taken for all there is (`hayloft meta trust`).
 //!
 //! For clusters with several copies a snapshot is the *last* way back: a node that lost its metadata fills an empty
-//! database from the other replicas, which know everything up to now (`deploy/docs/ways-back.md`).
+//! database from the other replicas, which know everything up to now (`deploy/docs/disaster-recovery.md`).
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::meta::fjall::{self, FjallEngine};

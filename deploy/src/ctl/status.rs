@@ -36,8 +36,9 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     let blocks = node.resync_queue_len.unwrap_or(0);
     match (node.is_up, node.last_seen_secs_ago) {
         (true, _) if blocks > 0 => {
-            let left =
-                node.resync_secs_left.map(|secs| format!(", about {}", human_duration(Duration::from_secs(secs))));
+            let left = node
+                .resync_secs_left
+                .map(|secs| format!(", about {}", human_duration(Duration::from_secs(secs))));
             format!("{up}, fetches {blocks} blocks{}", left.unwrap_or_default())
         }
         (true, _) if node.draining => format!("{up}, draining"),

@@ -252,6 +252,7 @@ impl Admin {
                 ];
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
+            E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
             E::ClusterLayoutSkipDeadNodes => {
