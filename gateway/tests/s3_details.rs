@@ -64,6 +64,9 @@ async fn a_repeated_call_is_not_a_rival() {
     };
     let first = put("a").await.expect(200);
     assert_eq!(put("a").await.expect(200).header("etag"), first.header("etag"));
+    let other_body = ask("PUT", "/box/lock").header("if-none-match", "*").body("other");
+    let reused = world.client.send(other_body.header("amz-sdk-invocation-id", "a")).await;
+    reused.expect_error(409, "ConditionalRequestConflict");
     put("b").await.expect_error(412, "PreconditionFailed");
     let delete = |call: &str| {
         let lock = ask("DELETE", "/box/lock").header("if-match", first.header("etag"));

@@ -241,6 +241,11 @@ impl Objects {
         write: &ConditionalWrite,
         tries: &[(Stamp, VersionId)],
     ) -> Result<(), DomainError> {
+        // A client that reuses the id of an earlier call for another body is no retry of that call.
+        let earlier = write.row().filter(|row| tries.is_empty() && write.written() == Some(row.stamp));
+        if earlier.and_then(ObjectRow::live).is_some_and(|stored| stored.etag != prepared.version.etag) {
+            return Err(DomainError::Conflict);
+        }
         prepared.version.id = id_written(write, tries).unwrap_or(prepared.version.id);
         self.end_tries(prepared.bucket, prepared.key, tries, prepared.version.id).await
     }
