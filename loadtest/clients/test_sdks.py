@@ -11,6 +11,7 @@ import datetime
 import ipaddress
 import os
 import pathlib
+import shutil
 import socket
 import subprocess
 import time
@@ -23,7 +24,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from building import built
-from conftest import AWS, BIN, Cluster, contents, run
+from conftest import AWS, BIN, ROOT, Cluster, contents, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -197,8 +198,10 @@ def test_aws_cli_syncs_a_tree_of_empty_files(endpoint: Endpoint, tmp_path: pathl
 
 
 def test_mc_uploads_with_a_checksum(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
-    version = "github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9"
-    folder = built("mc", ["go", "get", version], ["go", "build", "github.com/minio/mc"])
+    folder = ROOT / "target" / "stores"
+    if not shutil.which("micromamba") and not shutil.which("mc"):
+        pytest.skip("neither mc nor micromamba is installed")
+    run([ROOT / "loadtest" / "stores.sh", folder, "mc"], {**os.environ}, timeout=600)
     scheme, address = endpoint.url.split("://")
     user = f"{endpoint.env['AWS_ACCESS_KEY_ID']}:{endpoint.env['AWS_SECRET_ACCESS_KEY']}"
     env = {**endpoint.env, "MC_HOST_h": f"{scheme}://{user}@{address}", "MC_CONFIG_DIR": str(tmp_path / "mc")}
