@@ -4,6 +4,7 @@ import { act, read } from "./api.js";
 import { ask, button, complain, h, input, meter, say, table } from "./dom.js";
 import { count, moment, readSize, size } from "./format.js";
 import { linkTo } from "./buckets.js";
+import { migrationCard } from "./migration.js";
 import { rightsText, tags } from "./access.js";
 
 /** Settings with a place of their own on this page. */
@@ -39,7 +40,8 @@ export async function showSettings(place, session, [wanted = ""]) {
     const name = info.globalAliases[0] ?? info.id;
     title.textContent = name;
     properties.replaceChildren(...tags(info.access));
-    content.replaceChildren(keys(), holds(), names(name), versions(), snapshots(name), web(), others(), end(name));
+    const migration = info.hasOrigin ? [migrationCard(name, await read("GetBucketOrigin", id()))] : [];
+    content.replaceChildren(...migration, keys(), holds(), names(name), versions(), snapshots(name), web(), others(), end(name));
   };
   const update = async (/** @type {unknown} */ body) => {
     await act("UpdateBucket", body, id());

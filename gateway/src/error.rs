@@ -110,7 +110,7 @@ pub enum DomainError {
     /// Another S3 store failed, refused or sent something unexpected. The reason may name its address, so it is for operators only.
     #[error("the other S3 store: {reason}")]
     Origin { reason: String },
-    #[error("{key} is archived in the store from which this bucket is being migrated: restore it there")]
+    #[error("the object is archived in the store from which this bucket is being migrated: restore it there")]
     Archived { key: String },
     /// Storage nodes have no room left.
     #[error("the storage nodes have no space left: {detail}")]

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from conftest import Cluster, wait_for
+from hostile_store import HostileStore, error
 from oidc_provider import Behaviour, Provider
 from playwright.sync_api import Browser, BrowserContext, Page, Route, expect
 from test_admin import call
@@ -185,6 +186,22 @@ def test_suspending_a_protected_bucket_is_confirmed(home: Cluster, operator: Bro
     page.get_by_role("dialog").get_by_role("button", name="Suspend").click()
     expect(page.get_by_text("protection suspended")).to_be_visible()
     page.close()
+
+
+def test_a_migration_shows_its_failures(home: Cluster, operator: BrowserContext, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HAYLOFT_OTHER_SECRET", "secret")
+    with HostileStore() as store:
+        store.objects["archived"] = b"x"
+        store.intercept = lambda request: error(403, "InvalidObjectState") if request.key else None
+        home.ctl("bucket", "create", "migrated")
+        home.ctl("bucket", "origin", "set", "migrated", *store.options)
+        wait_for(lambda: home.ctl("bucket", "origin", "status", "migrated")["failures"])
+        page = opened(home, operator, "settings/migrated")
+        expect(page.get_by_text("Being filled")).to_be_visible()
+        expect(page.get_by_role("listitem").filter(has_text="restore it there")).to_be_visible()
+        page.close()
+        home.ctl("bucket", "origin", "remove", "migrated", "--force", "--yes")
+        store.shutdown()
 
 
 def test_admin_tokens_are_created_and_deleted(home: Cluster, operator: BrowserContext) -> None:

@@ -276,8 +276,9 @@ def test_acls_arrive_unless_the_bucket_blocks_them_and_foreign_grants_are_report
     grantees = {"public": "<URI>http://acs.amazonaws.com/groups/global/AllUsers</URI>", "shared": "<ID>partner</ID>"}
 
     def with_acls(request: Request) -> Reply | None:
-        grant = f"<Grant><Grantee>{grantees.get(request.key.partition('/')[0], '')}</Grantee><Permission>READ</Permission></Grant>"
-        text = f"<AccessControlPolicy><Owner><ID>me</ID></Owner><AccessControlList>{grant}</AccessControlList></AccessControlPolicy>"
+        grantee = grantees.get(request.key.partition("/")[0], "")
+        grants = f"<AccessControlList><Grant><Grantee>{grantee}</Grantee><Permission>READ</Permission></Grant>"
+        text = f"<AccessControlPolicy><Owner><ID>me</ID></Owner>{grants}</AccessControlList></AccessControlPolicy>"
         return Reply(200, text.encode()) if "acl" in request.query else None
 
     def is_public(key: str) -> bool:
@@ -298,8 +299,8 @@ def test_acls_arrive_unless_the_bucket_blocks_them_and_foreign_grants_are_report
 
 def test_the_default_retention_applies_to_what_arrives_without_one(move: Move) -> None:
     move.keep_versions()
-    rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
-    move.s3.put_object_lock_configuration(Bucket=move.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
+    move.s3.put_object_lock_configuration(Bucket=move.bucket, ObjectLockConfiguration=lock)
     move.store.objects["k"] = b"x"
     move.attach()
     move.wait_until_filled()

@@ -390,6 +390,9 @@ pub struct BucketInfo {
     /// *Ours*.
     #[serde(default)]
     pub item_bytes: Option<u64>,
+    /// *Ours.* The bucket is being migrated from another store: see GetBucketOrigin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_origin: bool,
     pub objects: u64,
     pub bytes: u64,
     pub unfinished_uploads: u64,

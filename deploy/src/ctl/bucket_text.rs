@@ -74,6 +74,13 @@ fn show(bucket: &BucketInfo) -> String {
         ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
         ("Versioning", versioning(bucket).into()),
     ];
+    if bucket.has_origin {
+        pairs.push((
+            "Migration",
+            "under way; the counts above cover only what has arrived. See `hayloft bucket origin status`"
+                .into(),
+        ));
+    }
     pairs.extend(bucket.access.iter().flat_map(|access| properties(&access.properties)));
     format!("{}\n{}{}", fields(&pairs), access(bucket), settings(bucket))
 }

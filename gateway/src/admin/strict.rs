@@ -42,7 +42,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         | E::AddBucketAlias
         | E::RemoveBucketAlias
         | E::AllowBucketKey
-        | E::DenyBucketKey => &["monotonicReads", "settings", "items", "itemBytes"],
+        | E::DenyBucketKey => &["monotonicReads", "settings", "items", "itemBytes", "hasOrigin"],
         E::GetClusterHealth => &[
             "problems",
             "advice",

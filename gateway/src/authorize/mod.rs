@@ -245,7 +245,7 @@ async fn decide(
 }
 
 /// The tags among an object's stored headers.
-fn tags_of(headers: &[(String, String)]) -> Vec<(String, String)> {
+pub(crate) fn tags_of(headers: &[(String, String)]) -> Vec<(String, String)> {
     let text = headers.iter().find(|(name, _)| name == TAGS).map_or("", |(_, tags)| tags);
     let tags = Query::parse(text).unwrap_or_default();
     tags.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()

@@ -22,8 +22,9 @@ const INDEX: &str = include_str!("../../console/index.html");
 const FILES: [(&str, &str); FILE_COUNT] = files! {
     "style.css" "app.js" "api.js" "dom.js" "format.js" "overview.js" "cluster.js" "layout.js" "buckets.js" "objects.js"
     "upload.js" "versions.js" "settings.js" "keys.js" "work.js" "events.js" "clients.js" "access.js" "tokens.js"
+    "migration.js"
 };
-const FILE_COUNT: usize = 19;
+const FILE_COUNT: usize = 20;
 /// In the index, for where the other files are.
 const PLACE: &str = "{files}";
 

@@ -4,8 +4,8 @@
 
 use super::probe::ACL_DENIED;
 use crate::access::{ACL, acl_of};
+use crate::authorize::tags_of;
 use crate::domain::{Bucket, Content, DomainError, Gateway, Origin, TAGS, VersionEntry};
-use crate::http::query::Query;
 use crate::s3::headers::DEFAULT_TYPE;
 use crate::s3_client::SOURCE;
 use futures::TryStreamExt as _;
@@ -45,9 +45,7 @@ fn metadata(headers: &Headers) -> BTreeSet<(&str, &str)> {
 }
 
 fn tags(headers: &Headers) -> BTreeSet<(String, String)> {
-    let text = headers.iter().find(|(name, _)| name == TAGS).map_or("", |(_, tags)| tags);
-    let tags = Query::parse(text).unwrap_or_default();
-    tags.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    tags_of(headers).into_iter().collect()
 }
 
 /// What differs. A lock here may be stronger, because the bucket's default retention applies to imported versions.

@@ -26,8 +26,7 @@ pub(super) fn write(set: &TagSet) -> S3Result<Option<String>> {
 
 /// The tags of an object with these headers.
 pub(crate) fn tags_of(headers: &[(String, String)]) -> Vec<Tag> {
-    let tags = headers.iter().find(|(name, _)| name == TAGS).and_then(|(_, tags)| read(tags).ok());
-    tags.unwrap_or_default().tags
+    crate::authorize::tags_of(headers).into_iter().map(|(key, value)| Tag { key, value }).collect()
 }
 
 /// The tags that a request's header gives to its object.
