@@ -18,12 +18,12 @@ pub const DIGEST_QUEUE: usize = 2;
 /// How long a block waits at most to be digested together with those of other uploads. Its own upload goes on meanwhile.
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// Tries of a write that replicas call outdated, each above the newest stamp seen.
-pub const MAX_OUTDATED_TRIES: usize = 12;
+pub const MAX_WRITE_ATTEMPTS: usize = 12;
 /// Longest wait for others at this gateway who write the same row conditionally.
 pub const TURN_WAIT: Duration = Duration::from_secs(5);
 /// How long it is asked what became of a conditional write that got too few answers, and how often.
-pub const OUTCOME_PATIENCE: Duration = Duration::from_secs(5);
-pub const OUTCOME_PAUSE: Duration = Duration::from_millis(250);
+pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for buffer memory before a request is refused with "slow down".
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 /// While others wait for buffer memory, an upload that holds some is given so long for the next [`LEAST_BYTES`].

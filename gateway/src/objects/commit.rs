@@ -15,8 +15,8 @@ use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::Referred;
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
-use crate::rows::compare_and_set::{ConditionalWrite, Repeats};
+use crate::rows::compare_and_set::Repeats;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
@@ -142,7 +142,7 @@ impl Objects {
             Write::Plain(floor) => {
                 let mut repeats = Repeats::new(&self.rows);
                 while let Err(error) = self.commit_plain(&mut prepared, floor, &fresh, &others).await {
-                    repeats.may_follow(error)?;
+                    repeats.allow_after(error)?;
                     // What the first try left may have been seen, and be on its way out.
                     self.usable(&mut prepared, true, &fresh).await?;
                 }
@@ -192,31 +192,30 @@ impl Objects {
     async fn commit_plain(
         &self,
         prepared: &mut Prepared<'_>,
-        mut floor: Stamp,
+        floor: Stamp,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
         let read = read_object(prepared.bucket, prepared.key);
         let place = place_of(&read.partition_key);
-        for attempt in 0..MAX_OUTDATED_TRIES {
+        let mut attempts = self.rows.plain_attempts(floor);
+        loop {
             self.usable(prepared, false, fresh).await?;
-            let stamp = self.rows.clock.above(floor);
+            let stamp = attempts.stamp();
             match self.rows.store.put_rows(place, stamp, prepared.rows(stamp, others(stamp))).await? {
                 Put::Done => return Ok(()),
                 Put::Outdated { newest, tried: Some(tried) } => {
-                    let carry_on = async {
-                        let Some(write) = self.rows.carry_on(read, newest, tried).await? else {
+                    let resume = async {
+                        let Some(write) = self.rows.resume_plain_write(read, newest, tried).await? else {
                             return Ok(());
                         };
                         self.commit_if(prepared, write, Vec::new(), fresh, others).await
                     };
-                    return Box::pin(carry_on).await;
+                    return Box::pin(resume).await;
                 }
-                Put::Outdated { newest, tried: None } => floor = floor.max(newest),
+                Put::Outdated { newest, tried: None } => attempts.retry_above(newest).await?,
             }
-            self.rows.back_off(attempt).await;
         }
-        Err(DomainError::Contention)
     }
 
     /// Gives a version that is to be kept its place above all others of its key. What it displaces, if that has to be kept.
@@ -262,55 +261,76 @@ impl Objects {
             prepared.version.id = VersionId::kept(stamp);
             prepared.rows(stamp, others(stamp))
         };
-        let (stamp, write) = self.rows.write_unread(read_object(bucket, key), key, rows).await?;
+        let (stamp, write) = self.rows.write_optimistically(read_object(bucket, key), key, rows).await?;
         let Some(write) = write else { return Ok(()) };
         self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
     }
 
-    /// `tries`: the versions that it was sent as before.
+    /// Commits through a conditional write. `tries` has the stamp and version id of each attempt that was sent already.
     async fn commit_if(
         &self,
         prepared: &mut Prepared<'_>,
         mut write: ConditionalWrite,
-        mut tries: Vec<(Stamp, VersionId)>,
+        tries: Vec<(Stamp, VersionId)>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
-        for _ in 0..MAX_OUTDATED_TRIES {
-            let before = prepared.version.id;
-            // A version that is kept has a row of its own, which nobody takes for overtaken: it goes on under its id while that has its
-            // place. A new one would do away with the old, which may have taken effect after all.
-            self.usable(prepared, write.was_tried() && !before.is_name(), fresh).await?;
-            if write.ready().await? {
-                return self.committed(prepared, &write, &tries).await;
-            }
-            if let Some(guard) = &prepared.guard {
-                let allowed = guard.allows().await;
-                if !matches!(allowed, Ok(true)) {
-                    if !write.give_up().await? {
-                        continue;
-                    }
-                    return allowed.and(Err(DomainError::PreconditionFailed { condition: "If-None-Match" }));
+        let mut plan = CommitVersion { objects: self, prepared, tries, fresh, others };
+        match write.run(&mut plan).await? {
+            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.tries).await,
+            Outcome::Aborted(error) => Err(error),
+        }
+    }
+}
+
+/// Makes a new version the current object, and keeps the version `null` that it replaces where versioning requires that.
+struct CommitVersion<'a, 'p, F, O> {
+    objects: &'a Objects,
+    prepared: &'a mut Prepared<'p>,
+    /// The stamp and version id of each attempt that some node may hold.
+    tries: Vec<(Stamp, VersionId)>,
+    fresh: &'a F,
+    others: &'a O,
+}
+
+impl<F, O> Plan for CommitVersion<'_, '_, F, O>
+where
+    F: Fn() -> VersionId + Send + Sync,
+    O: Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+{
+    type Abort = DomainError;
+
+    async fn before_attempt(&mut self, write: &ConditionalWrite) -> Result<(), DomainError> {
+        // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
+        // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
+        let is_spent = write.was_tried() && !self.prepared.version.id.is_name();
+        self.objects.usable(self.prepared, is_spent, self.fresh).await
+    }
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        if let Some(guard) = &self.prepared.guard {
+            match guard.allows().await {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Ok(Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }));
                 }
-            }
-            let displaced = self.take_place(prepared, &write).await?;
-            let (stamp, etag) = (write.stamp(), prepared.version.etag.clone());
-            let (bucket, key) = (prepared.bucket, prepared.key);
-            let ended =
-                |id: &VersionId| Some(kept_row(bucket, key, id.slot()?, stamp, ObjectState::Tombstone));
-            let mut along = others(stamp);
-            along.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
-            if !write.was_tried() {
-                tries.clear();
-            }
-            tries.push((stamp, prepared.version.id));
-            if prepared.version.id.is_name() && !self.blocks.config.leaves_tries {
-                write.end_if_given_up(tries.iter().filter_map(|(_, id)| ended(id)).collect());
-            }
-            if write.write(prepared.rows(stamp, along), Some(&etag)).await? {
-                return self.committed(prepared, &write, &tries).await;
+                Err(error) => return Ok(Step::Abort(error)),
             }
         }
-        Err(write.gave_up())
+        let displaced = self.objects.take_place(self.prepared, write).await?;
+        let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
+        let mut companions = (self.others)(stamp);
+        companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        if !write.was_tried() {
+            self.tries.clear();
+        }
+        self.tries.push((stamp, version.id));
+        if version.id.is_name() && !self.objects.blocks.config.leaves_tries {
+            let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
+            write.delete_on_abort(
+                slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+            );
+        }
+        Ok(Step::Commit { rows: self.prepared.rows(stamp, companions), etag: Some(version.etag.clone()) })
     }
 }

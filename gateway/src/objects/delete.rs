@@ -8,8 +8,8 @@ use super::row::{check_key, object_row, read_object};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
-use crate::limits::{FAN_OUT, MAX_OUTDATED_TRIES};
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::limits::FAN_OUT;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Condition;
 use crate::store::row_bytes;
 use futures::future::join_all;
@@ -30,6 +30,59 @@ pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
 
 fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {
     row_bytes(&object_row(bucket, key, stamp, ObjectState::Tombstone))
+}
+
+/// Replaces the current object by a tombstone, and adds a delete marker above all versions.
+struct AddMarker<'a> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    keeps: Keeps,
+    /// Aborts unless this version is still the current object.
+    only: Option<VersionId>,
+    /// The stamp and marker id of each attempt that some node may hold.
+    tries: Vec<(Stamp, VersionId)>,
+}
+
+impl AddMarker<'_> {
+    fn marker(&self, id: VersionId, stamp: Stamp) -> RowBytes {
+        let state = ObjectState::Live(Box::new(delete_marker(id, self.objects.rows.env.wall_millis())));
+        row_bytes(&kept_row(self.bucket, self.key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
+    }
+}
+
+impl Plan for AddMarker<'_> {
+    type Abort = ();
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+        let Self { objects, bucket, key, keeps, only, .. } = *self;
+        let (stamp, current) = (write.stamp(), write.row());
+        if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
+            return Ok(Step::Abort(()));
+        }
+        let displaced = objects.displaced(bucket, key, keeps, current).await?;
+        // A retry keeps the marker's id for as long as that id sorts above everything else.
+        let id = match (keeps, self.tries.last()) {
+            (Keeps::Versions, Some((_, id))) if is_in_place(*id, write) => *id,
+            (Keeps::Versions, _) => VersionId::kept(stamp),
+            _ => VersionId::kept_null(stamp),
+        };
+        if !write.was_tried() {
+            self.tries.clear();
+        }
+        self.tries.push((stamp, id));
+        let created =
+            self.tries.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
+        write.restore_on_abort(
+            created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
+        );
+        let mut rows = vec![tombstone(bucket, key, stamp)];
+        if keeps == Keeps::Versions {
+            rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        }
+        rows.push(self.marker(id, stamp));
+        Ok(Step::Commit { rows, etag: None })
+    }
 }
 
 impl Objects {
@@ -63,7 +116,7 @@ impl Objects {
             (Keeps::Nothing, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
             (Keeps::Nothing, _) => {
                 match self.begin_if(bucket, &key, condition, keeps).await? {
-                    Some(write) => write.finish(|stamp| tombstone(bucket, &key, stamp)).await?,
+                    Some(write) => write.run_with_row(|stamp| tombstone(bucket, &key, stamp)).await?,
                     None => self.delete_keys(bucket, &[&key]).await?,
                 }
                 Ok(Deleted::default())
@@ -81,74 +134,25 @@ impl Objects {
         keeps: Keeps,
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
-        let marker = |id: VersionId, stamp| {
-            let state = ObjectState::Live(Box::new(delete_marker(id, self.rows.env.wall_millis())));
-            row_bytes(&kept_row(bucket, key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
-        };
         let read = read_object(bucket, key);
-        let mut tries: Vec<(Stamp, VersionId)> = Vec::new();
+        let mut plan = AddMarker { objects: self, bucket, key, keeps, only, tries: Vec::new() };
         let mut write = if let Some(condition) = condition {
-            self.rows.write_if(read, key, condition).await?
+            self.rows.begin_write_if(read, key, condition).await?
         } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
-            let rows = |stamp| vec![tombstone(bucket, key, stamp), marker(VersionId::kept(stamp), stamp)];
-            let (stamp, write) = self.rows.write_unread(read, key, rows).await?;
+            let rows =
+                |stamp| vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)];
+            let (stamp, write) = self.rows.write_optimistically(read, key, rows).await?;
             let id = VersionId::kept(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
-            tries.push((stamp, id));
+            plan.tries.push((stamp, id));
             write
         } else {
-            self.rows.write_over(read, key).await?
+            self.rows.begin_write(read, key).await?
         };
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                return self.marked(bucket, key, &write, &tries).await;
-            }
-            let (stamp, current) = (write.stamp(), write.row());
-            let id = current.and_then(ObjectRow::live).map(|version| version.id);
-            if only.is_some() && only != id {
-                if !write.give_up().await? {
-                    continue;
-                }
-                return Ok(Deleted::default());
-            }
-            let displaced = self.displaced(bucket, key, keeps, current).await?;
-            // As with versions of objects, the id stays while it has its place.
-            let before = tries.last().map(|(_, id)| *id);
-            let id = match (keeps, before) {
-                (Keeps::Versions, Some(id)) if is_in_place(id, &write) => id,
-                (Keeps::Versions, _) => VersionId::kept(stamp),
-                _ => VersionId::kept_null(stamp),
-            };
-            if !write.was_tried() {
-                tries.clear();
-            }
-            tries.push((stamp, id));
-            let ended = |slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone);
-            let mut rows = vec![tombstone(bucket, key, stamp)];
-            if keeps == Keeps::Versions {
-                rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
-            }
-            let made = tries.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
-            write.withdraw(made.map(ended).collect());
-            rows.push(marker(id, stamp));
-            if write.write(rows, None).await? {
-                return self.marked(bucket, key, &write, &tries).await;
-            }
-        }
-        Err(write.gave_up())
-    }
-
-    /// A delete marker was written, perhaps not by the last try.
-    async fn marked(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        write: &ConditionalWrite,
-        tries: &[(Stamp, VersionId)],
-    ) -> Result<Deleted, DomainError> {
-        let marker = id_written(write, tries);
+        let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
+        let marker = id_written(&write, &plan.tries);
         if let Some(id) = marker {
-            self.end_tries(bucket, key, tries, id).await?;
+            self.end_tries(bucket, key, &plan.tries, id).await?;
         }
         Ok(Deleted { marker: marker.map(VersionName::of) })
     }

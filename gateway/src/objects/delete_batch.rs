@@ -4,15 +4,14 @@
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
 
 use super::Objects;
-use super::displace::{if_locked, kept_row};
-use super::row::{check_key, object_row, read_object};
+use super::displace::{if_locked, kept_row, unchanged_row};
+use super::row::{check_key, read_object};
 use super::types::{Deleted, Deletion, VersionName};
-use super::version::{born, is_named, write_rows};
+use super::version::{born, is_named};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
 use crate::rows::all;
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::iter;
@@ -22,6 +21,38 @@ const VERSIONS_PER_WRITE: usize = 32;
 
 /// A deletion and its position in the request.
 pub(super) type Entry<'a> = (usize, &'a Deletion);
+
+/// Deletes several noncurrent versions in one attempt.
+struct RemoveNoncurrent<'a> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    names: &'a [VersionName],
+    /// The former rows of the versions that the attempt deletes, once it is sent.
+    sent: Option<Vec<ObjectRow>>,
+}
+
+impl Plan for RemoveNoncurrent<'_> {
+    type Abort = Result<(), DomainError>;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Self::Abort>, DomainError> {
+        let Self { objects, bucket, key, names, .. } = *self;
+        let versions = match objects.removable(bucket, key, names, write).await {
+            Ok(versions) => versions,
+            Err(error) => return Ok(Step::Abort(Err(error))),
+        };
+        // After another writer came in between, fewer versions may qualify, and only aborting withdraws the tombstones that the first
+        // attempt left on some nodes. So there is no second attempt.
+        if versions.is_empty() || self.sent.is_some() {
+            return Ok(Step::Abort(Ok(())));
+        }
+        let deleted =
+            versions.iter().map(|row| kept_row(bucket, key, row.slot, write.stamp(), ObjectState::Tombstone));
+        let rows: Vec<_> = iter::once(unchanged_row(bucket, key, write)).chain(deleted).collect();
+        self.sent = Some(versions);
+        Ok(Step::commit(&rows))
+    }
+}
 
 impl Objects {
     /// Runs the deletions of one key. Returns the result of each with its position.
@@ -81,35 +112,11 @@ impl Objects {
             return Ok(Vec::new());
         }
         check_key(key)?;
-        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
-        let mut tried: Option<Vec<ObjectRow>> = None;
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                return Ok(tried.unwrap_or_default());
-            }
-            let (versions, refusal) = match self.removable(bucket, key, names, &mut write).await {
-                Ok(versions) => (versions, None),
-                Err(error) => (Vec::new(), Some(error)),
-            };
-            // After another writer came in between, fewer versions may qualify, and only giving up withdraws the tombstones that
-            // the first try left on some nodes. So there is no second try.
-            if versions.is_empty() || tried.is_some() {
-                if write.give_up().await? {
-                    return refusal.map_or(Ok(Vec::new()), Err);
-                }
-                continue;
-            }
-            let stamp = write.stamp();
-            let unchanged = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
-            let ended =
-                versions.iter().map(|row| kept_row(bucket, key, row.slot, stamp, ObjectState::Tombstone));
-            let rows: Vec<_> = iter::once(object_row(bucket, key, stamp, unchanged)).chain(ended).collect();
-            if write_rows(&mut write, &rows).await? {
-                return Ok(versions);
-            }
-            tried = Some(versions);
+        let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
+        match self.rows.begin_write(read_object(bucket, key), key).await?.run(&mut plan).await? {
+            Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
+            Outcome::Aborted(result) => result.map(|()| Vec::new()),
         }
-        Err(write.gave_up())
     }
 
     /// The rows of the named versions whose deletion leaves the current object as it is, and that no lock or snapshot can protect.
@@ -124,7 +131,7 @@ impl Objects {
         let current = write.row();
         let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
         let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
-        write.withdraw(stored.clone());
+        write.restore_on_abort(stored.clone());
         // Read anew: another gateway may have taken a snapshot just now.
         let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
         if snapshots.is_some_and(|snapshots| !snapshots.snapshots.is_empty()) {

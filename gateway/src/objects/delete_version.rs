@@ -4,11 +4,10 @@ use super::Objects;
 use super::displace::{if_locked, kept_row};
 use super::row::{object_row, read_object};
 use super::types::{Deleted, Deletion, VersionKind, VersionName};
-use super::version::{born, is_named, slot_of, write_rows};
+use super::version::{born, is_named, slot_of};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::schema::{Headers, Lock, ObjectRow, ObjectState, ObjectVersion, Slot};
 
 /// The end of a version.
@@ -28,6 +27,53 @@ impl Removal {
             VersionKind::Noncurrent => !self.is_latest,
             VersionKind::DeleteMarker => self.is_marker,
         }
+    }
+}
+
+/// Why a version was not deleted.
+enum NotRemoved {
+    Absent,
+    OtherKind,
+    /// It has a governance retention that the caller may bypass.
+    Retained,
+    Refused(DomainError),
+}
+
+/// Deletes one version, and makes the one below it current if it was the latest.
+struct RemoveVersion<'a> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    name: VersionName,
+    deletion: &'a Deletion,
+    only: VersionKind,
+    /// What the last attempt that was sent deletes.
+    deleted: Deleted,
+}
+
+impl Plan for RemoveVersion<'_> {
+    type Abort = NotRemoved;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<NotRemoved>, DomainError> {
+        let Self { objects, bucket, name, deletion, only, .. } = *self;
+        let stored = match objects.stored_under(bucket, &deletion.key, name, write.row()).await {
+            Ok(stored) => stored,
+            Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
+        };
+        write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
+        let Some(version) = stored.filter(|row| row.live().is_some_and(|version| is_named(version, name)))
+        else {
+            let uncovered = objects.uncovered(bucket, &deletion.key, write).await?;
+            return Ok(uncovered.map_or(Step::Abort(NotRemoved::Absent), |object| Step::commit(&[object])));
+        };
+        Ok(match objects.removal(bucket, name, deletion, write, version).await {
+            Err(error) => Step::Abort(NotRemoved::Refused(error)),
+            Ok(removal) if removal.is_retained => Step::Abort(NotRemoved::Retained),
+            Ok(removal) if !removal.is_of(only) => Step::Abort(NotRemoved::OtherKind),
+            Ok(removal) => {
+                self.deleted.marker = removal.is_marker.then_some(name);
+                Step::commit(&removal.rows)
+            }
+        })
     }
 }
 
@@ -61,50 +107,23 @@ impl Objects {
         deletion: &Deletion,
         only: VersionKind,
     ) -> Result<Deleted, DomainError> {
-        let mut write = self.rows.write_over(read_object(bucket, &deletion.key), &deletion.key).await?;
-        let mut deleted = Deleted::default();
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                return Ok(deleted);
-            }
-            let stored = match self.stored_under(bucket, &deletion.key, name, write.row()).await {
-                Ok(stored) => stored,
-                Err(_) if !write.give_up().await? => continue,
-                Err(error) => return Err(error),
-            };
-            // An earlier try may have left something else somewhere: if this one ends without a write, that is how it stays.
-            write.withdraw(stored.iter().filter(|row| !row.is_current()).cloned().collect());
-            let is_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
-            let Some(version) = stored.filter(is_it) else {
-                let is_over = match self.uncovered(bucket, &deletion.key, &write).await? {
-                    Some(object) => write_rows(&mut write, &[object]).await?,
-                    None => write.give_up().await?,
-                };
-                if is_over {
-                    return Ok(deleted);
-                }
-                continue;
-            };
-            let removal = self.removal(bucket, name, deletion, &write, version).await;
-            match removal {
-                Ok(Removal { is_retained: true, .. }) => {
-                    if !write.give_up().await? {
-                        continue;
-                    }
-                    self.end_governance(bucket, &deletion.key, name).await?;
-                    write = self.rows.write_over(read_object(bucket, &deletion.key), &deletion.key).await?;
-                }
-                Ok(removal) if removal.is_of(only) => {
-                    deleted.marker = removal.is_marker.then_some(name);
-                    if write_rows(&mut write, &removal.rows).await? {
-                        return Ok(deleted);
-                    }
-                }
-                _ if !write.give_up().await? => {}
-                nothing => return nothing.map(|_| Deleted::default()),
-            }
+        let key = &deletion.key;
+        let mut plan =
+            RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
+        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        let mut outcome = write.run(&mut plan).await?;
+        if matches!(outcome, Outcome::Aborted(NotRemoved::Retained)) {
+            // Storage nodes refuse to delete a retained version too, so its retention has to end first.
+            self.end_governance(bucket, key, name).await?;
+            write = self.rows.begin_write(read_object(bucket, key), key).await?;
+            outcome = write.run(&mut plan).await?;
         }
-        Err(write.gave_up())
+        match outcome {
+            Outcome::Committed(_) | Outcome::Aborted(NotRemoved::Absent) => Ok(plan.deleted),
+            Outcome::Aborted(NotRemoved::OtherKind) => Ok(Deleted::default()),
+            Outcome::Aborted(NotRemoved::Retained) => Err(write.contention()),
+            Outcome::Aborted(NotRemoved::Refused(error)) => Err(error),
+        }
     }
 
     /// The newest that is kept besides what is to go. What is newer than the object belongs to tries that have not taken effect.

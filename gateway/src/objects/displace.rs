@@ -4,13 +4,11 @@
 use super::Objects;
 use super::row::{object_row, owner, read_object};
 use super::types::{ListRequest, ObjectHead};
-use super::version::write_rows;
 use crate::blocks::read::data_of;
 use crate::control::known::NO_NULL;
 use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
 use hayloft_common::stamp::Stamp;
@@ -25,6 +23,16 @@ pub(super) fn kept_row(
     state: ObjectState,
 ) -> ObjectRow {
     ObjectRow { bucket: bucket.id(), shard: bucket.shard_of(key), key: key.to_owned(), slot, stamp, state }
+}
+
+/// The object's row as it is, with the attempt's stamp. Writing it orders a change of noncurrent versions among the key's other changes.
+pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite) -> ObjectRow {
+    object_row(
+        bucket,
+        key,
+        write.stamp(),
+        write.row().map_or(ObjectState::Tombstone, |row| row.state.clone()),
+    )
 }
 
 /// The row of a version, if it is locked: it goes along with what ends it, so that also a node that missed the lock can judge.
@@ -102,20 +110,13 @@ impl Objects {
         key: &str,
         make: impl Fn(Stamp) -> Vec<ObjectRow> + Send + Sync,
     ) -> Result<(), DomainError> {
-        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                return Ok(());
-            }
-            let stamp = write.stamp();
-            let object = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
-            let rows: Vec<ObjectRow> =
-                iter::once(object_row(bucket, key, stamp, object)).chain(make(stamp)).collect();
-            if write_rows(&mut write, &rows).await? {
-                return Ok(());
-            }
-        }
-        Err(write.gave_up())
+        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        let mut plan = Always(|write: &ConditionalWrite| {
+            let rows: Vec<_> =
+                iter::once(unchanged_row(bucket, key, write)).chain(make(write.stamp())).collect();
+            Step::commit(&rows)
+        });
+        write.run(&mut plan).await.map(drop)
     }
 
     /// The row that has to be written along with what replaces `current`, but for its stamp.

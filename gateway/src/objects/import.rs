@@ -2,17 +2,16 @@
 
 use super::Objects;
 use super::delete::delete_marker;
-use super::displace::kept_row;
-use super::row::{check_key, object_row, owner, read_object};
+use super::displace::{kept_row, unchanged_row};
+use super::row::{check_key, owner, read_object};
 use super::types::{CompleteUpload, PutObject};
-use super::version::write_rows;
 use crate::blocks::body::{Body, BodyChecks};
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, Target, receive};
 use crate::blocks::references::{Referred, not_fresh};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Precondition;
 use async_trait::async_trait;
 use hayloft_common::id::VersionId;
@@ -49,6 +48,38 @@ pub(crate) struct Noncurrent<'a> {
     pub(crate) position: u64,
     pub(crate) modified_ms: u64,
     pub(crate) guard: &'a dyn ImportGuard,
+}
+
+/// Adds a version below the current object.
+struct AddNoncurrent<'a, 'g> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    version: ObjectVersion,
+    referred: Option<Referred>,
+    at: Noncurrent<'g>,
+}
+
+impl Plan for AddNoncurrent<'_, '_> {
+    type Abort = DomainError;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        let Self { objects, bucket, key, .. } = *self;
+        let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
+        write.restore_on_abort(vec![kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
+        Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
+            Err(error) => Step::Abort(error),
+            Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
+            Ok(true) if self.referred.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
+                Step::Abort(not_fresh())
+            }
+            Ok(true) => {
+                let imported =
+                    kept_row(bucket, key, slot, stamp, ObjectState::Live(Box::new(self.version.clone())));
+                Step::commit(&[unchanged_row(bucket, key, write), imported])
+            }
+        })
+    }
 }
 
 impl Objects {
@@ -132,33 +163,11 @@ impl Objects {
         referred: Option<Referred>,
         at: Noncurrent<'_>,
     ) -> Result<(), DomainError> {
-        let slot = version.id.slot().unwrap_or(Slot::KEPT_NULL);
-        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                return Ok(());
-            }
-            let stamp = write.stamp();
-            let refusal = match self.may_import(bucket, key, version.id, &at).await {
-                Ok(false) => Some(DomainError::PreconditionFailed { condition: "If-None-Match" }),
-                Ok(true) => referred.as_ref().filter(|r| !r.is_fresh(&self.rows.env)).map(|_| not_fresh()),
-                Err(error) => Some(error),
-            };
-            if let Some(error) = refusal {
-                // An earlier attempt may have left the row on some nodes.
-                write.withdraw(vec![kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
-                if write.give_up().await? {
-                    return Err(error);
-                }
-                continue;
-            }
-            let current = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
-            let imported = kept_row(bucket, key, slot, stamp, ObjectState::Live(Box::new(version.clone())));
-            if write_rows(&mut write, &[object_row(bucket, key, stamp, current), imported]).await? {
-                return Ok(());
-            }
+        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
+        match self.rows.begin_write(read_object(bucket, key), key).await?.run(&mut plan).await? {
+            Outcome::Committed(_) => Ok(()),
+            Outcome::Aborted(error) => Err(error),
         }
-        Err(write.gave_up())
     }
 
     /// Whether the guard agrees, and no other import has taken the position.

@@ -34,7 +34,7 @@ use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::limits::{PART_MEMORY_BLOCKS, UPLOAD_SUMS_AGE};
 use crate::rows::Rows;
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::rows::conditional::ConditionalWrite;
 use crate::rows::precondition::Condition;
 use crate::rows::read::Reading;
 use hayloft_common::id::{UploadId, VersionId};
@@ -103,9 +103,9 @@ impl Objects {
         let read = || row::read_object(bucket, key);
         // Boxed, so that plain writes carry no room for these.
         match condition {
-            Some(condition) => Box::pin(self.rows.write_if(read(), key, condition)).await.map(Some),
+            Some(condition) => Box::pin(self.rows.begin_write_if(read(), key, condition)).await.map(Some),
             None if keeps == Keeps::Nothing => Ok(None),
-            None => Box::pin(self.rows.write_over(read(), key)).await.map(Some),
+            None => Box::pin(self.rows.begin_write(read(), key)).await.map(Some),
         }
     }
 }

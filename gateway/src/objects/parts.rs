@@ -20,7 +20,6 @@ use crate::blocks::read::{Piece, pieces};
 use crate::blocks::receive::{Content, Target, receive};
 use crate::blocks::references::Referred;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
 use crate::rows::moment::Moment;
 use crate::rows::read::Reading;
 use crate::store::{Wrote, row_bytes};
@@ -160,9 +159,9 @@ impl Objects {
     ) -> Result<PartDone, DomainError> {
         let place = place_of(&upload.partition_key());
         let modified_ms = self.rows.env.wall_millis();
-        let (mut floor, mut burnt) = (Stamp::ZERO, false);
-        for attempt in 0..MAX_OUTDATED_TRIES {
-            if burnt || !part.referred.is_fresh(&self.rows.env) {
+        let mut attempts = self.rows.plain_attempts(Stamp::ZERO);
+        loop {
+            if attempts.is_retry() || !part.referred.is_fresh(&self.rows.env) {
                 // As for objects: an id whose row may have been superseded somewhere, or whose references may be given
                 // up, is not used (again).
                 part.id = self.new_version();
@@ -186,7 +185,7 @@ impl Objects {
                 key: upload.key.clone(),
                 upload: upload.upload,
                 number,
-                stamp: self.rows.clock.above(floor),
+                stamp: attempts.stamp(),
                 state: PartState::Live(version),
             };
             match self.rows.store.write_rows(place, WriteMode::Put, vec![row_bytes(&row)]).await? {
@@ -196,12 +195,9 @@ impl Objects {
                     let etag = hex::encode(part.md5);
                     return Ok(PartDone { etag, checksum: part.checksum, modified_ms, size: part.size });
                 }
-                Wrote::Outdated(newest) => floor = floor.max(newest),
+                Wrote::Outdated(newest) => attempts.retry_above(newest).await?,
             }
-            self.rows.back_off(attempt).await;
-            burnt = true;
         }
-        Err(DomainError::Contention)
     }
 
     /// A part from a range of an existing object (`None`: all of it).

@@ -9,10 +9,9 @@ use super::row::{check_key, object_row, read_object};
 use super::types::{ObjectHead, VersionName};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
-use crate::rows::compare_and_set::ConditionalWrite;
+use crate::limits::MAX_WRITE_ATTEMPTS;
+use crate::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::read::Reading;
-use crate::store::row_bytes;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
     Headers, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
@@ -46,13 +45,35 @@ fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
     Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
 }
 
-/// Writes the object's row, with what goes with it.
-pub(super) async fn write_rows(
-    write: &mut ConditionalWrite,
-    rows: &[ObjectRow],
-) -> Result<bool, DomainError> {
-    let etag = rows.first().and_then(ObjectRow::live).map(|version| version.etag.as_str());
-    write.write(rows.iter().map(row_bytes).collect(), etag).await
+/// Changes the stored headers of one version.
+struct ChangeHeaders<'a, F> {
+    objects: &'a Objects,
+    bucket: &'a Bucket,
+    key: &'a str,
+    name: Option<VersionName>,
+    change: F,
+    /// The version that the last attempt changes.
+    id: Option<VersionId>,
+}
+
+impl<F: Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync> Plan for ChangeHeaders<'_, F> {
+    type Abort = DomainError;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+        let Self { objects, bucket, key, name, .. } = *self;
+        let stored = match name {
+            Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
+            None => Ok(None),
+        };
+        let rows = stored.and_then(|stored| {
+            write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
+            changed(bucket, key, name, (write, stored), &self.change)
+        });
+        Ok(rows.map_or_else(Step::Abort, |rows| {
+            self.id = rows.last().and_then(ObjectRow::live).map(|version| version.id);
+            Step::commit(&rows)
+        }))
+    }
 }
 
 impl Objects {
@@ -216,38 +237,22 @@ impl Objects {
         change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         check_key(key)?;
-        let mut write = self.rows.write_over(read_object(bucket, key), key).await?;
-        let (mut took_effect, mut id) = (false, None);
-        for _ in 0..MAX_OUTDATED_TRIES {
-            if write.ready().await? {
-                // Others have built upon an earlier try, and may not have seen all that went along with it: once more, on what they left.
-                took_effect = true;
-                write = self.rows.write_over(read_object(bucket, key), key).await?;
-                continue;
-            }
-            // An earlier try may have left something else somewhere: if this one ends without a write, that is how it stays.
-            let stored = match name {
-                Some(name) => self.stored_under(bucket, key, name, write.row()).await,
-                None => Ok(None),
-            };
-            let changed = match stored {
-                Ok(stored) => {
-                    write.withdraw(stored.iter().filter(|row| !row.is_current()).cloned().collect());
-                    changed(bucket, key, name, (&write, stored), &change)
+        let mut plan = ChangeHeaders { objects: self, bucket, key, name, change, id: None };
+        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        for round in 0..MAX_WRITE_ATTEMPTS {
+            match write.run(&mut plan).await? {
+                Outcome::Committed(Committed::Last) => {
+                    return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
                 }
-                Err(error) => Err(error),
-            };
-            let rows = match changed {
-                Ok(rows) => rows,
-                Err(_) if !write.give_up().await? => continue,
-                Err(error) => return id.filter(|_| took_effect).ok_or(error),
-            };
-            id = rows.last().and_then(ObjectRow::live).map(|version| version.id);
-            if write_rows(&mut write, &rows).await? && write.written() == Some(write.stamp()) {
-                return id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
+                // Others have built on an earlier attempt, perhaps without seeing the version's row that came with it. So the change is
+                // applied again to what they left.
+                Outcome::Committed(Committed::Earlier) => {
+                    write = self.rows.begin_write(read_object(bucket, key), key).await?;
+                }
+                Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
             }
         }
-        Err(write.gave_up())
+        Err(write.contention())
     }
 }
 

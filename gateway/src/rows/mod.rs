@@ -1,6 +1,7 @@
 //! Typed rows by quorum: read, merged and repaired; written plainly, or if a condition holds.
 
 pub(crate) mod compare_and_set;
+pub(crate) mod conditional;
 pub(crate) mod moment;
 pub(crate) mod precondition;
 pub(crate) mod read;

@@ -2,7 +2,7 @@
 
 use super::Rows;
 use crate::error::DomainError;
-use crate::limits::MAX_OUTDATED_TRIES;
+use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::store::{Wrote, row_bytes};
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
@@ -11,7 +11,7 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::time::Duration;
 
-/// Between tries of a write that met others: anything below.
+/// The pause between attempts of a write that other writers overtook.
 const CONTENTION: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 
 impl Rows {
@@ -30,22 +30,48 @@ impl Rows {
         floor: Stamp,
         mut make: impl FnMut(Stamp) -> Vec<RowBytes> + Send,
     ) -> Result<Stamp, DomainError> {
-        let mut floor = floor;
-        for attempt in 0..MAX_OUTDATED_TRIES {
-            let stamp = self.clock.above(floor);
+        let mut attempts = self.plain_attempts(floor);
+        loop {
+            let stamp = attempts.stamp();
             match self.store.write_rows(place, WriteMode::Put, make(stamp)).await? {
                 Wrote::Done => return Ok(stamp),
-                Wrote::Outdated(newest) => floor = floor.max(newest),
+                Wrote::Outdated(newest) => attempts.retry_above(newest).await?,
             }
-            self.back_off(attempt).await;
         }
-        Err(DomainError::Contention)
     }
 
-    /// A short random pause, from the second try on: the first is only our clock that is behind.
-    pub(crate) async fn back_off(&self, attempt: usize) {
-        if attempt > 0 {
-            tokio::time::sleep(CONTENTION.random(attempt as u32, self.env.random_u64())).await;
+    /// Starts the attempts of a plain write whose stamp must be above `floor`.
+    pub(crate) fn plain_attempts(&self, floor: Stamp) -> PlainAttempts<'_> {
+        PlainAttempts { rows: self, floor, refused: 0 }
+    }
+}
+
+/// The stamps, backoff and limit for the attempts of a plain write. Nodes refuse a write whose stamp is not above the row's, which is how a
+/// gateway with a slow clock learns what stamp it needs.
+pub(crate) struct PlainAttempts<'a> {
+    rows: &'a Rows,
+    floor: Stamp,
+    refused: usize,
+}
+
+impl PlainAttempts<'_> {
+    /// The stamp for the next attempt.
+    pub(crate) fn stamp(&self) -> Stamp {
+        self.rows.clock.above(self.floor)
+    }
+
+    pub(crate) fn is_retry(&self) -> bool {
+        self.refused > 0
+    }
+
+    /// Notes a refusal and backs off; fails once the attempts are used up. The first refusal usually means only that the clock is behind,
+    /// so it costs no pause.
+    pub(crate) async fn retry_above(&mut self, newest: Stamp) -> Result<(), DomainError> {
+        self.floor = self.floor.max(newest);
+        if self.is_retry() {
+            tokio::time::sleep(CONTENTION.random(self.refused as u32, self.rows.env.random_u64())).await;
         }
+        self.refused += 1;
+        if self.refused < MAX_WRITE_ATTEMPTS { Ok(()) } else { Err(DomainError::Contention) }
     }
 }

@@ -1,0 +1,383 @@
+//! The driver of conditional writes to an object's row. Every operation that depends on what a key holds runs through it.
+//!
+//! A write is a series of *attempts*. For each, the driver reads the row from a quorum and obtains promises for a ballot (prepare),
+//! checks the client's condition, and asks the operation's [`Plan`] what to do. It then writes the rows (accept) or aborts. If another
+//! writer came in between, it starts the next attempt on the row that this writer left.
+//!
+//! A refused attempt may still have reached some nodes, and another writer may have built on it. The driver therefore finds out what
+//! became of earlier attempts before it retries or aborts, and gives exactly one of three answers:
+//!
+//! - [`Outcome::Committed`]: one attempt took effect, not necessarily the last.
+//! - [`Outcome::Aborted`], a failed condition or `Conflict`: no attempt took effect, and none ever will.
+//! - Any other error: it is unknown, for example because too few nodes answer.
+//!
+//! The protocol and its proof are in `common/docs/conditional-writes.md`.
+
+use super::precondition::{Condition, Precondition};
+use super::turns::{self, Acting, Turn};
+use crate::error::DomainError;
+use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
+use crate::store::{Conditional, ConditionalError, StoreError, row_bytes};
+use hayloft_common::cas::{End, Governed, Mark};
+use hayloft_common::schema::{ObjectRow, Slot};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::cas::Found;
+use hayloft_proto::message::table::RowBytes;
+use std::convert::Infallible;
+use tokio::time::Instant;
+
+/// What an operation does in one attempt.
+pub(crate) enum Step<A> {
+    /// Writes these rows in one transaction, the object's own first. `etag` is that of the object they leave, if any.
+    Commit { rows: Vec<RowBytes>, etag: Option<String> },
+    /// Writes nothing and ends with this value, unless an earlier attempt turns out to have taken effect.
+    Abort(A),
+}
+
+impl<A> Step<A> {
+    /// Commits rows of one key, the object's own first.
+    pub(crate) fn commit(rows: &[ObjectRow]) -> Self {
+        let etag = rows.first().and_then(ObjectRow::live).map(|version| version.etag.clone());
+        Self::Commit { rows: rows.iter().map(row_bytes).collect(), etag }
+    }
+}
+
+/// An operation on one key, as a function from the key's current state to a [`Step`].
+pub(crate) trait Plan: Send {
+    type Abort: Send;
+
+    /// Work that may take long, and so is done before the attempt waits for its turn.
+    fn before_attempt(
+        &mut self,
+        _write: &ConditionalWrite,
+    ) -> impl Future<Output = Result<(), DomainError>> + Send {
+        async { Ok(()) }
+    }
+
+    /// Decides an attempt. What it reads of the key cannot change unnoticed before the attempt commits, because every change of a key
+    /// writes the object's row. An error ends the write at once, and leaves its outcome unknown if there was an earlier attempt.
+    fn decide(
+        &mut self,
+        write: &mut ConditionalWrite,
+    ) -> impl Future<Output = Result<Step<Self::Abort>, DomainError>> + Send;
+}
+
+/// A plan that always commits, and whose rows follow from the current row and the stamp alone.
+pub(crate) struct Always<F>(pub(crate) F);
+
+impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for Always<F> {
+    type Abort = Infallible;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+        Ok(self.0(write))
+    }
+}
+
+/// How a write ended.
+pub(crate) enum Outcome<A> {
+    Committed(Committed),
+    Aborted(A),
+}
+
+/// Which attempt took effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Committed {
+    /// The last one, directly.
+    Last,
+    /// One on which other writers have built since, or an earlier request with the same idempotency token.
+    Earlier,
+}
+
+/// Where a write stands after a round of messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    /// Nothing has taken effect, and the condition holds of [`ConditionalWrite::row`].
+    Open,
+    Committed,
+}
+
+/// A write of an object's row that replaces exactly the state on which it was decided.
+pub(crate) struct ConditionalWrite {
+    operation: Box<dyn Conditional>,
+    /// The client's condition, if it has one.
+    condition: Option<Precondition>,
+    key: String,
+    /// Held while this is the one write of the row that this gateway sends messages for.
+    acting: Option<Acting>,
+    turn: Turn,
+    is_prepared: bool,
+    /// The idempotency token of the client's request.
+    call: Option<Mark>,
+    status: Status,
+    /// The stamp of the attempt that took effect.
+    written: Option<Stamp>,
+    /// When the first attempt was sent, by the counter of [`Turn::now`].
+    first_sent: Option<u64>,
+    /// Tombstones for the versions that the attempts so far have created.
+    created: Box<[ObjectRow]>,
+}
+
+/// What plans see and set.
+impl ConditionalWrite {
+    /// The ballot of this attempt. Its rows must carry it as their stamp.
+    pub(crate) fn stamp(&self) -> Stamp {
+        self.operation.stamp()
+    }
+
+    /// The object's row as a quorum holds it, tombstones included.
+    pub(crate) fn row(&self) -> Option<&ObjectRow> {
+        match self.operation.row() {
+            Some(Governed::Object(row)) => Some(row),
+            _ => None,
+        }
+    }
+
+    /// See [`hayloft_common::cas::Proposer::standing`].
+    pub(crate) fn standing(&self) -> Stamp {
+        self.operation.standing()
+    }
+
+    /// The stamp of the attempt that took effect. It may be that of an earlier request with the same idempotency token.
+    pub(crate) fn written(&self) -> Option<Stamp> {
+        self.written
+    }
+
+    /// Whether some node may hold the rows of an earlier attempt.
+    pub(crate) fn was_tried(&self) -> bool {
+        self.operation.was_tried()
+    }
+
+    /// Sets the rows that are written if the write aborts after an attempt was sent. That attempt may have changed rows of versions on
+    /// some nodes, and anti-entropy would spread the change.
+    pub(crate) fn restore_on_abort(&mut self, rows: Vec<ObjectRow>) {
+        self.operation.withdraw(rows);
+    }
+
+    /// As [`ConditionalWrite::restore_on_abort`], with tombstones for the versions that the attempts create.
+    pub(crate) fn delete_on_abort(&mut self, tombstones: Vec<ObjectRow>) {
+        self.operation.withdraw(tombstones.clone());
+        self.created = tombstones.into();
+    }
+}
+
+impl ConditionalWrite {
+    /// Starts a write, and fails at once if its condition does. One round trip, or two; none if another write through this gateway has
+    /// just read the row.
+    pub(super) async fn begin(
+        mut operation: Box<dyn Conditional>,
+        condition: Option<Condition>,
+        key: &str,
+        turn: Turn,
+    ) -> Result<Self, DomainError> {
+        let call = condition.as_ref().and_then(|condition| condition.call);
+        if let Some(call) = call {
+            operation.mark(call);
+        }
+        let mut write = Self {
+            operation,
+            condition: condition.map(|condition| condition.holds),
+            key: key.to_owned(),
+            acting: turn.wait().await,
+            turn,
+            is_prepared: false,
+            call,
+            status: Status::Open,
+            written: None,
+            first_sent: None,
+            created: Box::default(),
+        };
+        write.check_known()?;
+        // If another write has just read the row, preparing now would only invalidate its ballot.
+        if write.condition.is_none() || write.turn.seen(write.acting.as_ref()).is_none() {
+            write.status = write.prepare().await?;
+        }
+        // The caller may receive a long body before it runs the write.
+        write.acting = None;
+        Ok(write)
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.status
+    }
+
+    /// Runs attempts until one commits or the plan aborts.
+    pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+        for _ in 0..MAX_WRITE_ATTEMPTS {
+            plan.before_attempt(self).await?;
+            if self.take_turn().await? == Status::Committed {
+                return Ok(Outcome::Committed(Committed::Earlier));
+            }
+            match plan.decide(self).await? {
+                Step::Commit { rows, etag } => {
+                    if self.accept(rows, etag.as_deref()).await? == Status::Committed {
+                        let by = if self.written == Some(self.stamp()) {
+                            Committed::Last
+                        } else {
+                            Committed::Earlier
+                        };
+                        return Ok(Outcome::Committed(by));
+                    }
+                }
+                Step::Abort(value) => {
+                    let since = self.turn.now();
+                    let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
+                    if found == Found::Over(End::Failed) {
+                        self.acting = None;
+                        return Ok(Outcome::Aborted(value));
+                    }
+                    // The row that the plan saw was replaced, or an earlier attempt took effect after all.
+                    self.status = self.evaluate(found, since, None).await?;
+                }
+            }
+        }
+        Err(self.contention())
+    }
+
+    /// Runs a write of one row that leaves no object, such as a tombstone.
+    pub(crate) async fn run_with_row(
+        mut self,
+        make: impl Fn(Stamp) -> RowBytes + Send + Sync,
+    ) -> Result<(), DomainError> {
+        let mut plan = Always(|write: &Self| Step::Commit { rows: vec![make(write.stamp())], etag: None });
+        self.run(&mut plan).await.map(drop)
+    }
+
+    /// The error for a write that others kept overtaking.
+    pub(crate) fn contention(&self) -> DomainError {
+        let maybe_written = self.operation.was_tried();
+        self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
+    }
+
+    /// Waits until no other write of the row is acting in this gateway, and prepares if that has not been done.
+    async fn take_turn(&mut self) -> Result<Status, DomainError> {
+        if self.status == Status::Open && self.acting.is_none() {
+            self.acting = self.turn.wait().await;
+            self.check_known()?;
+        }
+        if self.status == Status::Open && !self.is_prepared {
+            self.status = self.prepare().await?;
+        }
+        if self.status == Status::Committed {
+            // The caller may go on with another write of the row, which would wait for this one's turn.
+            self.acting = None;
+        }
+        Ok(self.status)
+    }
+
+    /// Fails without a message if what another write through this gateway has established refutes the condition.
+    fn check_known(&mut self) -> Result<(), DomainError> {
+        let Some(condition) = &self.condition else { return Ok(()) };
+        if self.call.is_some() {
+            // The known state may be the effect of this very request, sent before.
+            return Ok(());
+        }
+        let known = self.turn.stood(self.acting.as_ref()).filter(|_| !self.operation.was_tried());
+        let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
+        if verdict.is_err() {
+            self.acting = None;
+        }
+        verdict
+    }
+
+    async fn prepare(&mut self) -> Result<Status, DomainError> {
+        let since = self.turn.now();
+        self.is_prepared = true;
+        let found = self.operation.prepare().await.map_err(|e| self.failed(e))?;
+        self.evaluate(found, since, None).await
+    }
+
+    /// Sends an attempt. `Open`: another writer came in between, and the next attempt is prepared.
+    async fn accept(&mut self, rows: Vec<RowBytes>, etag: Option<&str>) -> Result<Status, DomainError> {
+        let since = self.turn.now();
+        self.first_sent.get_or_insert(since);
+        let mut result = self.operation.write(rows).await;
+        let deadline = Instant::now() + OUTCOME_TIMEOUT;
+        let is_unknown = |result: &Result<Found, ConditionalError>| {
+            result.as_ref().is_err_and(|e| e.maybe_written && matches!(e.error, StoreError::Unavailable(_)))
+        };
+        while self.condition.is_some() && is_unknown(&result) && Instant::now() < deadline {
+            // Nodes may answer again and show what became of the attempt. Preparing does not send it a second time.
+            tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
+            result = self.operation.prepare().await;
+        }
+        let found = result.map_err(|e| self.failed(e))?;
+        let status = self.evaluate(found, since, etag).await;
+        // A write that must retry keeps its turn. Two that prepared in each other's turns would invalidate each other forever.
+        if !matches!(status, Ok(Status::Open)) {
+            self.acting = None;
+        }
+        status
+    }
+
+    /// Interprets what a round found, and checks the client's condition on it. A failed condition is returned only once it is certain
+    /// that no attempt took effect. `since` is from before that round; `etag` is what its attempt would leave.
+    async fn evaluate(
+        &mut self,
+        mut found: Found,
+        since: u64,
+        etag: Option<&str>,
+    ) -> Result<Status, DomainError> {
+        loop {
+            if found == Found::Row
+                && let Some(slot) = self.own_current_version()
+            {
+                found = self.abort_except(slot).await?;
+                if found == Found::Over(End::Failed) {
+                    return Ok(Status::Committed);
+                }
+                continue;
+            }
+            let current =
+                self.operation.row().filter(|row| row.is_live()).and_then(Governed::etag).map(str::to_owned);
+            let object = self.row().and_then(ObjectRow::live);
+            let refusal =
+                self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
+            found = match (found, &self.condition) {
+                (Found::Row, _) if refusal.is_none() => {
+                    turns::note(self.acting.as_mut(), since, current.as_deref(), false);
+                    return Ok(Status::Open);
+                }
+                (Found::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
+                (Found::Over(End::Written(stamp)), _) => {
+                    self.written = Some(stamp);
+                    if let Some(first_sent) = self.first_sent {
+                        turns::note(self.acting.as_mut(), first_sent, etag, true);
+                    }
+                    return Ok(Status::Committed);
+                }
+                (Found::Over(End::Failed), Some(_)) => {
+                    turns::note(self.acting.as_mut(), since, current.as_deref(), true);
+                    return Err(refusal.unwrap_or(DomainError::Conflict));
+                }
+                (Found::Over(End::Failed), None) => {
+                    return Err(DomainError::Internal("a write without a condition failed on one".into()));
+                }
+                (Found::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
+            };
+        }
+    }
+
+    /// The slot of the current object, if one of this write's attempts created it. Such an attempt took effect even if nobody built on
+    /// its row: the version was found on some node when the versions above it were deleted, and became current.
+    fn own_current_version(&self) -> Option<Slot> {
+        let slot = self.row()?.live()?.id.slot()?;
+        self.created.iter().any(|row| row.slot == slot).then_some(slot)
+    }
+
+    /// Aborts all attempts but the one whose version is in `slot`.
+    async fn abort_except(&mut self, slot: Slot) -> Result<Found, DomainError> {
+        self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
+        let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
+        self.operation.withdraw(self.created.to_vec());
+        Ok(found)
+    }
+
+    fn failed(&self, error: ConditionalError) -> DomainError {
+        match (DomainError::from(error), &self.condition) {
+            // Nothing was written, and a client with a condition wants to read again before it retries.
+            (DomainError::Contention, Some(_)) => DomainError::Conflict,
+            (DomainError::Locked { why, .. }, _) => DomainError::Locked { key: self.key.clone(), why },
+            (error, _) => error,
+        }
+    }
+}
