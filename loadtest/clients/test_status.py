@@ -6,6 +6,7 @@ The clusters are configured by hand, as in the manual, since the faults lie in t
 import json
 import os
 import pathlib
+import shutil
 import socket
 import subprocess
 import urllib.error
@@ -272,3 +273,19 @@ def test_the_help_suggests_a_command_that_fails_when_degraded() -> None:
     text = subprocess.run([BIN / "hayloft", "health", "--help"], capture_output=True, text=True).stdout
     alerts = [line for line in text.splitlines() if "||" in line]
     assert alerts and all("--strict" in line for line in alerts)
+
+
+def test_blocks_that_are_lost_everywhere_fail_health_and_verify(tmp_path: pathlib.Path) -> None:
+    cluster = Cluster(tmp_path, storage=1, zones=1, gateways=1, replication=1, disks=2).start()
+    try:
+        free = cluster.ctl("health")["capacity"]["freeBytes"]
+        assert free <= shutil.disk_usage(tmp_path).total and free < 1.5 * shutil.disk_usage(tmp_path).free, "counted once"
+        for n in range(20):
+            cluster.client().put_object(Bucket="dev", Key=str(n), Body=os.urandom(200_000))
+        next(tmp_path.rglob("data2")).rename(tmp_path / "unplugged")
+        wait_for(lambda: "no good copy" in cluster.ctl("health", check=False).stdout)
+        health = cluster.ctl("health", "--strict", check=False)
+        assert health.returncode != 0 and "All data is available" not in health.stdout
+        assert cluster.ctl("verify", check=False).returncode != 0
+    finally:
+        cluster.stop()

@@ -75,6 +75,18 @@ pub fn disk_size(disk: &DiskStats) -> u64 {
     disk.weight.max(disk.available).min(disk.total)
 }
 
+/// Divides a file system's space evenly among the data directories on it, so that sums count it once.
+pub fn share_file_systems(mut disks: Vec<DiskStats>) -> Vec<DiskStats> {
+    let in_use: Vec<u64> =
+        disks.iter().filter(|disk| disk.health.takes_writes()).filter_map(|disk| disk.shares).collect();
+    for disk in &mut disks {
+        let directories = in_use.iter().filter(|id| Some(**id) == disk.shares).count().max(1) as u64;
+        disk.available /= directories;
+        disk.total /= directories;
+    }
+    disks
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

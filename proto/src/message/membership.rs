@@ -153,6 +153,8 @@ pub struct NodeReport {
     /// Bytes of blocks on its working disks, if known.
     pub used_bytes: Option<u64>,
     pub peers: Vec<PeerLink>,
+    /// Blocks that it needs, and of which no other node has a good copy.
+    pub lost_blocks: u64,
 }
 
 /// A node's connection to another storage node.

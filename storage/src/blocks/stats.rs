@@ -27,6 +27,9 @@ pub struct DiskStats {
     /// Damaged copies met since the daemon started.
     pub corrupt: u64,
     pub health: Health,
+    /// The file system, unless a capacity is configured. Directories on the same one share its space.
+    #[serde(skip)]
+    pub shares: Option<u64>,
 }
 
 pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
@@ -45,6 +48,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         dead_bytes: usage.file_bytes().saturating_sub(usage.live_bytes()),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
         health: volume.health(),
+        shares: volume.file_system.filter(|_| volume.capacity.is_none()),
     }
 }
 
@@ -61,5 +65,6 @@ pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> Disk
         dead_bytes: 0,
         corrupt: 0,
         health: Health::Failed { reason: reason.to_owned() },
+        shares: None,
     }
 }

@@ -4,7 +4,7 @@ use super::{Answer, Request, Service, reply};
 use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
-use crate::space::{disk_free, disk_size};
+use crate::space::{disk_free, disk_size, share_file_systems};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -105,11 +105,13 @@ impl Service {
             metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),
             used_bytes,
             peers: peers.collect(),
+            lost_blocks: self.background.block_work.lost().len() as u64,
         })
     }
 
     async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {
-        self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))
+        let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;
+        Ok(share_file_systems(disks))
     }
 
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {

@@ -138,6 +138,11 @@ impl BlockWork {
         self.troubles.lock().iter().map(|(block, trouble)| (*block, trouble.clone())).collect()
     }
 
+    /// Blocks of which no other node had a good copy when they were tried last.
+    pub fn lost(&self) -> BTreeSet<Hash> {
+        self.troubles.lock().iter().filter(|(_, trouble)| trouble.lost).map(|(block, _)| *block).collect()
+    }
+
     /// Lets blocks be tried at once.
     pub fn retry(&self, blocks: &BTreeSet<Hash>) {
         for (block, trouble) in self.troubles.lock().iter_mut() {

@@ -106,6 +106,11 @@ impl Facts {
         read.roles.contains_key(&id) && (report.synced < read.version || lacks_blocks)
     }
 
+    /// The most blocks that one node can fetch from nowhere. Nodes mostly lack the same ones, so the counts are not added.
+    pub(super) fn lost_blocks(&self) -> u64 {
+        self.nodes.values().filter_map(NodeFacts::current).map(|report| report.lost_blocks).max().unwrap_or(0)
+    }
+
     pub(super) fn state(&self, id: NodeId) -> NodeState {
         let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
             let is_heard = self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);

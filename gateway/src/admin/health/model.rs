@@ -67,7 +67,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         partitions: tally.partitions,
         partitions_quorum: tally.with_quorum,
         partitions_all_ok: tally.with_every_copy,
-        summary: summary(&tally, redundancy),
+        summary: summary(&tally, redundancy, facts.lost_blocks()),
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
         warnings: warnings(facts, &states),
@@ -138,7 +138,7 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
     spare
 }
 
-fn summary(tally: &Tally, redundancy: Option<Redundancy>) -> String {
+fn summary(tally: &Tally, redundancy: Option<Redundancy>, lost_blocks: u64) -> String {
     let Some(Redundancy { zones, zones_up, zone_failures_tolerated, .. }) = redundancy else {
         return "No layout has been applied yet, so the cluster cannot store data.".to_owned();
     };
@@ -156,6 +156,7 @@ fn summary(tally: &Tally, redundancy: Option<Redundancy>) -> String {
                 all - tally.with_quorum
             )
         }
+        _ if lost_blocks > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
         _ if tally.with_write_quorum < all => {
             "All data can be read, but uploads fail: too few nodes take writes.".to_owned()
         }

@@ -219,6 +219,7 @@ impl Monitor {
             metadata_writable: true,
             used_bytes: None,
             peers: Vec::new(),
+            lost_blocks: 0,
         }
     }
 }

@@ -31,13 +31,26 @@ fn problem(what: String, advice: impl Into<String>) -> Problem {
 
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
     let members = || states.iter().filter(|(id, _)| facts.is_member(**id));
-    let mut all: Vec<Problem> = members().filter_map(|(id, state)| connection(facts, *id, *state)).collect();
+    let mut all: Vec<Problem> = lost_blocks(facts.lost_blocks()).into_iter().collect();
+    all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
     all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
     all.extend(reports().flat_map(|(id, report)| disks(&facts.name(id), report)));
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
     all.extend(facts.certificate_secs_left.and_then(certificate));
     all
+}
+
+fn lost_blocks(count: u64) -> Option<Problem> {
+    (count > 0).then(|| {
+        problem(
+            "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
+            format!(
+                "Blocks: at least {count}. Mount any disk that is missing. `hayloft block list-errors` lists them, `hayloft block \
+                 info` names their objects, and `hayloft block purge` gives them up."
+            ),
+        )
+    })
 }
 
 /// Why a node is not in touch with everybody.

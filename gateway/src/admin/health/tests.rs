@@ -41,6 +41,7 @@ fn good_node(node: usize) -> NodeFacts {
         metadata_writable: true,
         used_bytes: Some(0),
         peers: vec![],
+        lost_blocks: 0,
     };
     NodeFacts {
         hostname: Some(hostname),

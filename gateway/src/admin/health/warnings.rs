@@ -5,7 +5,7 @@ use super::facts::Facts;
 use super::problems::connection;
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::Role;
+use hayloft_common::layout::{Layout, Partition, Role};
 use hayloft_proto::admin::NodeState;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,7 @@ const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<String> {
     let newest = facts.layout.newest();
     let mut all = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
+    all.extend(shared_zone(newest));
     for (id, state) in states.iter().filter(|(id, _)| !facts.is_member(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
@@ -29,6 +30,21 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         }
     }
     all
+}
+
+/// Says so if there are zones enough for each copy to have its own, but the layout puts two into one.
+fn shared_zone(layout: &Layout) -> Option<String> {
+    let copies = layout.parameters.replication_factor;
+    let zones_of =
+        |nodes: &[NodeId]| nodes.iter().map(|id| layout.zone_of(*id)).collect::<BTreeSet<_>>().len();
+    let all: Vec<NodeId> = layout.roles.keys().copied().collect();
+    let is_shared =
+        |p: usize| layout.nodes_of(Partition(p as u16)).is_ok_and(|nodes| zones_of(&nodes) < nodes.len());
+    (zones_of(&all) >= copies && (0..layout.partitions()).any(is_shared)).then(|| {
+        "The layout keeps several copies of some data in one zone, so that zone's failure can interrupt service. To spread them, run \
+         `hayloft layout config --zone-redundancy maximum` and apply it."
+            .to_owned()
+    })
 }
 
 /// What looks like a mistake in a layout with these roles, applied or not.

@@ -20,11 +20,13 @@ use hayloft_proto::fanout;
 use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
 use hayloft_proto::message::table::ReadRow;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Questions under way at once.
 const AT_ONCE: usize = 64;
+const MISSING_BLOCK: &str = "missing block";
 /// Looks at two replicas before they count as different, and the pause between.
 const LOOKS: usize = 6;
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +40,12 @@ enum Verdict {
 }
 
 /// Judges a page's claims.
-pub(super) async fn claims(node: &Arc<Node>, page: Page, found: &mut Found) -> Result<(), WorkerError> {
+pub(super) async fn claims(
+    node: &Arc<Node>,
+    page: Page,
+    lost: &BTreeSet<Hash>,
+    found: &mut Found,
+) -> Result<(), WorkerError> {
     found.rows += page.rows;
     *found.pending.entry("tombstone").or_default() += page.tombstones;
     found.pending.retain(|_, count| *count > 0);
@@ -57,6 +64,12 @@ pub(super) async fn claims(node: &Arc<Node>, page: Page, found: &mut Found) -> R
         for (kind, what, verdict) in result? {
             match verdict {
                 Verdict::Wrong => found.wrong(kind, what),
+                // A fetch is queued, but it cannot succeed.
+                Verdict::Pending
+                    if kind == MISSING_BLOCK && what.parse().is_ok_and(|block| lost.contains(&block)) =>
+                {
+                    found.wrong("block without a good copy on any node", what);
+                }
                 Verdict::Pending => found.pending(kind),
             }
         }
@@ -228,7 +241,7 @@ async fn reference_has_block(node: &Arc<Node>, reference: &BlockRefRow) -> Resul
     }
     let queued = is_queued_here(node, &Work::CheckBlock { block }, &block.0).await?;
     let verdict = if queued { Verdict::Pending } else { Verdict::Wrong };
-    Ok(Some(("missing block", format!("{block}"), verdict)))
+    Ok(Some((MISSING_BLOCK, format!("{block}"), verdict)))
 }
 
 async fn is_queued_here(node: &Arc<Node>, work: &Work, partition_key: &[u8]) -> Result<bool, WorkerError> {

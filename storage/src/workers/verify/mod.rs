@@ -52,7 +52,7 @@ impl Worker for Verify {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
-            ask::claims(node, page, &mut found).await?;
+            ask::claims(node, page, &background.block_work.lost(), &mut found).await?;
             let table_done = next.is_none();
             let table = if table_done { cursor.table + 1 } else { cursor.table };
             if table == TableId::ALL.len() {
