@@ -8,7 +8,7 @@ use crate::migration_support::store::Stored;
 use hayloft_gateway::domain::{
     Deletion, DomainError, Gateway, ListRequest, ListStart, Precondition, TAGS, VersionEntry,
 };
-use hayloft_gateway::migration::{MigrationError, origin, verify};
+use hayloft_gateway::migration::{Depth, MigrationError, origin, verify};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -227,8 +227,8 @@ impl Model {
         }
     }
 
-    async fn passes(&self, deep: bool) -> bool {
-        verify::run(self.gateway(), &self.world.bucket, deep)
+    async fn passes(&self, depth: Depth) -> bool {
+        verify::run(self.gateway(), &self.world.bucket, depth)
             .await
             .is_ok_and(|found| found.passed == Some(true))
     }
@@ -251,7 +251,10 @@ impl Model {
         for (number, change) in changes.into_iter().enumerate() {
             change(self.world.old.state.lock().keys.get_mut(key).unwrap());
             self.world.old.state.lock().is_hostile = self.world.dice(3) == 0;
-            assert!(!self.passes(number == 0).await, "change {number} of {key} was not noticed");
+            assert!(
+                !self.passes(if number == 0 { Depth::Contents } else { Depth::Attributes }).await,
+                "change {number} of {key} was not noticed"
+            );
             self.world.old.state.lock().keys.clone_from(&original);
         }
         self.world.old.state.lock().is_hostile = false;
@@ -268,7 +271,7 @@ impl Model {
         let lost = self.world.versions(key).await.remove(self.world.dice(versions.len()));
         let deletion = Deletion { key: key.clone(), version: Some(lost.name), ..Deletion::default() };
         self.gateway().objects.remove(&self.world.bucket, deletion).await.unwrap();
-        assert!(!self.passes(false).await, "the loss of {lost:?} was not noticed");
+        assert!(!self.passes(Depth::Attributes).await, "the loss of {lost:?} was not noticed");
         let refused = origin::remove(self.gateway(), &self.world.bucket, false).await;
         assert!(matches!(refused, Err(MigrationError::NotVerified { .. })), "{refused:?}");
         self.keys.get_mut(key).unwrap().retain(|stored| !is_same(&lost, stored));
@@ -297,7 +300,7 @@ async fn run(seed: u64) {
         model.step().await;
     }
     model.check_stored().await;
-    let found = verify::run(model.gateway(), &model.world.bucket, true).await.unwrap();
+    let found = verify::run(model.gateway(), &model.world.bucket, Depth::Contents).await.unwrap();
     assert_eq!(found.passed, Some(true), "{found:#?}");
     model.check_tampering().await;
     let loses_one = seed.is_multiple_of(2);

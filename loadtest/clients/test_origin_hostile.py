@@ -381,3 +381,85 @@ def test_a_private_certificate_is_trusted_only_when_given(move: Move, tmp_path: 
         assert "certificate" in move.origin("set", *options, *wrong, check=False).stderr
     move.origin("set", *options, "--ca-file", str(tmp_path / ("server.pem" if is_self_signed else "ca.pem")))
     assert move.get("k") == b"x"
+
+
+def test_versions_below_a_delete_marker_arrive_from_a_store_like_minio(move: Move) -> None:
+    def like_minio(request: Request) -> Reply | None:
+        if "acl" in request.query:
+            return error(404, "NoSuchKey") if request.key else Reply(200, b"<AccessControlPolicy/>")
+        if "versioning" in request.query:
+            return Reply(200, b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
+        text = "<IsTruncated>false</IsTruncated>"
+        if "versions" not in request.query:
+            return Reply(200, f"<ListBucketResult>{text}</ListBucketResult>".encode()) if request.is_list else None
+        text += f"<DeleteMarker>{move.store.describe('k')}<VersionId>2</VersionId><IsLatest>true</IsLatest></DeleteMarker>"
+        text += f"<Version>{move.store.describe('k')}<VersionId>1</VersionId></Version>"
+        return Reply(200, f"<ListVersionsResult>{text}</ListVersionsResult>".encode())
+
+    move.store.objects["k"] = b"x"
+    move.store.intercept = like_minio
+    move.keep_versions()
+    move.attach()
+    move.wait_until_filled()
+    assert move.origin("verify", "--deep")["passed"]
+    assert len(move.s3.list_object_versions(Bucket=move.bucket)["Versions"]) == 1
+
+
+def test_remove_respects_a_failed_deep_verification_and_late_objects(move: Move) -> None:
+    move.store.objects["k"] = b"hello"
+    move.store.has_opaque_etags = True
+    about = {"ETag": move.store.etag("k"), "x-amz-server-side-encryption": "aws:kms"}
+    move.store.intercept = lambda request: Reply(200, b"jello", about) if request.key and not request.query else None
+    move.attach()
+    move.wait_until_filled()
+    assert move.origin("verify")["passed"]
+    move.store.objects["late"] = b"x"
+    assert "late is missing" in move.origin("remove", "--yes", check=False).stderr
+    del move.store.objects["late"]
+    move.store.intercept = lambda _: None
+    assert move.origin("verify", "--deep", check=False).returncode == 1
+    assert "contents differ" in move.origin("remove", "--yes", check=False).stderr
+
+
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_later_writes_to_the_old_store_fail_verify_and_survive_an_export(move: Move, is_versioned: bool) -> None:
+    if is_versioned:
+        move.keep_versions()
+    move.store.objects, move.store.modified = {"copied": b"old", "deleted": b"old"}, time.time() - 100
+    move.attach()
+    move.wait_until_filled()
+    version = move.s3.head_object(Bucket=move.bucket, Key="deleted")["VersionId"]
+    move.s3.delete_object(Bucket=move.bucket, Key="deleted", VersionId=version)
+    move.store.objects, move.store.modified = {"copied": b"new", "deleted": b"new"}, time.time() + 2
+    found = json.loads(move.origin("verify", check=False).stdout)
+    assert sorted(name.partition(":")[0] for name in found["missing"] + found["different"]) == ["copied", "deleted"]
+    move.put("mine")
+    refused = move.home.ctl("bucket", "export", move.bucket, *move.store.options, "--delete", "--yes", check=False)
+    assert refused.returncode == 1 and refused.stderr.count("written there after") == 2
+    assert move.store.objects == {"copied": b"new", "deleted": b"new", "mine": b"x"}
+
+
+def test_export_names_keys_that_the_store_refuses_or_does_not_keep(move: Move) -> None:
+    keys = [f"{n:02}" for n in range(40)]
+    for key in keys:
+        move.put(key)
+    lost = Reply(200, headers={"ETag": hashlib.md5(b"x").hexdigest()})
+    for reply, message in ((error(400, "InvalidObjectName"), "03: "), (lost, "03 was sent 3 times")):
+        move.store.intercept = lambda request, reply=reply: reply if request.key == "03" else None
+        failed = move.home.ctl("bucket", "export", move.bucket, *move.store.options, "--yes", check=False)
+        assert failed.returncode == 1 and message in failed.stderr
+        assert sorted(move.store.objects) == [key for key in keys if key != "03"]
+
+
+def test_an_unfilled_bucket_refuses_restore_and_deletion_and_itself_as_origin(
+    move: Move, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    move.keep_versions()
+    move.store.objects["k"] = b"x"
+    move.store.intercept = lambda request: error(403, "AccessDenied") if request.key else None
+    move.attach()
+    assert status_of(move.s3.delete_bucket, Bucket=move.bucket) == 409
+    assert "migrated" in move.home.ctl("bucket", "restore", move.bucket, "--at", "1s", "--yes", check=False).stderr
+    monkeypatch.setenv("HAYLOFT_OTHER_SECRET", move.home.s3["secret_key"])
+    own = ["--url", move.home.s3["endpoints"][0], "--key", move.home.s3["access_key"]]
+    assert "itself" in move.origin("set", *own, check=False).stderr

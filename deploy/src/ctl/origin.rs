@@ -19,6 +19,8 @@ use std::time::Duration;
 
 /// Differences that are printed; `--json` has all.
 const NAMED: usize = 50;
+/// Rounds that may send the same version of an object before the export gives up.
+const MAX_REPEATS: usize = 3;
 /// Between two rounds of `export --follow` that found nothing to do.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -48,7 +50,7 @@ pub enum OriginCommand {
         #[arg(long)]
         deep: bool,
     },
-    /// Finish: stop using the old store. Runs a verification unless one passed in the last hour
+    /// Finish: stop using the old store. Runs a verification first
     Remove {
         /// Name or id of the bucket
         bucket: String,
@@ -259,6 +261,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
     let to = options.store.read(&options.bucket)?;
     let (client, mut sum, mut warnings) =
         (client.without_timeout(), ExportedObjects::default(), BTreeSet::new());
+    let (mut previous, mut repeats) = (None, 0);
     loop {
         let mut request = ExportObjects {
             bucket_id: info.id,
@@ -275,6 +278,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             round.bytes += page.bytes;
             round.deleted += page.deleted;
             round.same += page.same;
+            round.first_sent = round.first_sent.or(page.first_sent);
             for warning in page.warnings {
                 // With --follow there is no final report to put it in.
                 if warnings.insert(warning.clone()) && options.follow {
@@ -294,7 +298,16 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
         if !options.yes || is_equal && !options.follow {
             break;
         }
-        eprintln!("{}", line(&round, true).trim_end());
+        repeats = if round.first_sent == previous { repeats + 1 } else { 1 };
+        if let Some(object) = round.first_sent.as_ref().filter(|_| repeats == MAX_REPEATS) {
+            anyhow::bail!(
+                "{} was sent {MAX_REPEATS} times, but the other store still does not list it. Some stores hide a key like a/b \
+                 while an object a exists: rename one of them",
+                shown(&object.key)
+            );
+        }
+        previous.clone_from(&round.first_sent);
+        eprintln!("This round: {}", line(&round, true).trim_end());
         if is_equal {
             tokio::time::sleep(PAUSE).await;
         }

@@ -283,7 +283,7 @@ impl Admin {
     pub(super) async fn delete_bucket(&self, id: &str) -> Result<(), AdminError> {
         let row = self.gateway.control.bucket_row(bucket_id(id)?).await?;
         let name = row.names().into_iter().next().unwrap_or_else(|| row.id.to_string());
-        Ok(self.gateway.objects.delete_bucket(&Bucket { name, row }).await?)
+        Ok(self.gateway.overlay.delete_bucket(&Bucket { name, row }).await?)
     }
 
     pub(super) async fn add_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {

@@ -31,7 +31,7 @@ impl Admin {
         };
         let bucket = self.stored_bucket(bucket_id).await?;
         let restore = Restore { prefix, at_ms, exact, dry_run, after };
-        let done = self.gateway.objects.restore(&bucket, &restore).await?;
+        let done = self.gateway.overlay.restore(&bucket, &restore).await?;
         let deletions = done.still_deleted_ms.iter().copied();
         let still_deleted =
             deletions.clone().min().zip(deletions.max()).map(|(first, last)| DeletedObjects {

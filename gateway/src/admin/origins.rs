@@ -3,7 +3,7 @@
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
 use crate::domain::{Bucket, DomainError};
-use crate::migration::{MigrationError, export, origin, verify};
+use crate::migration::{Depth, MigrationError, export, origin, verify};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
     BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, SetBucketOrigin,
@@ -52,7 +52,8 @@ impl Admin {
 
     pub(super) async fn verify_origin(&self, request: VerifyBucketOrigin) -> Result<Comparison, AdminError> {
         let bucket = self.bucket(request.bucket_id).await?;
-        Ok(verify::step(&self.gateway, &bucket, request.deep, request.after).await?)
+        let depth = if request.deep { Depth::Contents } else { Depth::Attributes };
+        Ok(verify::step(&self.gateway, &bucket, depth, request.after).await?)
     }
 
     pub(super) async fn export(&self, request: ExportObjects) -> Result<ExportedObjects, AdminError> {

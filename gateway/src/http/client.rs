@@ -124,6 +124,17 @@ fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
     Some(copy)
 }
 
+fn tls_failure(error: &io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(why)) => {
+            format!(
+                "its certificate is not trusted ({why}). For a store with a private or self-signed one, give --ca-file"
+            )
+        }
+        _ => error.to_string(),
+    }
+}
+
 /// The same body, which sets `has_progressed` whenever the connection takes a piece of it.
 fn watched(body: ResponseBody, has_progressed: Arc<AtomicBool>) -> ResponseBody {
     let ResponseBody::Stream { stream, left } = body else { return body };
@@ -205,7 +216,7 @@ impl Client {
                 let connected = TlsConnector::from(self.tls.clone().unwrap_or_else(|| TLS.clone()))
                     .connect(name, stream)
                     .await;
-                Box::new(connected.map_err(|e| e.to_string())?)
+                Box::new(connected.map_err(|e| tls_failure(&e))?)
             } else {
                 stream
             };

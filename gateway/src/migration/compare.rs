@@ -15,6 +15,17 @@ use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
 
+pub(super) const CONTENTS_DIFFER: &str = "the contents differ";
+
+/// How much of each version is compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only what listings show: that it exists, its size and its ETag.
+    Listings,
+    Attributes,
+    Contents,
+}
+
 /// The result for one version in the origin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -29,7 +40,7 @@ pub(super) struct Comparer<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) bucket: &'a Bucket,
     pub(super) origin: &'a Origin,
-    pub(super) deep: bool,
+    pub(super) depth: Depth,
     pub(super) now_ms: u64,
     pub(super) warnings: Mutex<BTreeSet<String>>,
 }
@@ -93,9 +104,9 @@ impl Comparer<'_> {
         Ok(self.local_headers(entry).await?.is_some_and(|headers| self.origin.mark_in(&headers).is_some()))
     }
 
-    /// Whether a client wrote `ours` after the origin's version. A date in the future says only that the origin's clock is wrong.
+    /// Whether a client wrote `ours` after the origin's version.
     pub(super) fn is_later(&self, ours: &VersionEntry, their_date_ms: u64) -> bool {
-        ours.version.modified_ms > their_date_ms || their_date_ms > self.now_ms
+        !self.gateway.overlay.is_later_there(their_date_ms, ours.version.modified_ms)
     }
 
     /// Compares a version there with a local one that has the same size and ETag.
@@ -104,6 +115,9 @@ impl Comparer<'_> {
         ours: &VersionEntry,
         version: Option<&str>,
     ) -> Result<Verdict, DomainError> {
+        if self.depth == Depth::Listings {
+            return Ok(Verdict::Same);
+        }
         let (key, remote) = (&ours.key, &self.origin.remote);
         let Some(here) = self.local_headers(ours).await? else { return Ok(Verdict::ChangedHere) };
         let Some(about) = remote.head(key, version).await? else {
@@ -136,8 +150,8 @@ impl Comparer<'_> {
         if !changed_here {
             found.extend(attributes);
         }
-        if self.deep && !self.has_same_content(ours, version).await? {
-            found.push("the contents differ".into());
+        if self.depth == Depth::Contents && !self.has_same_content(ours, version).await? {
+            found.push(CONTENTS_DIFFER.into());
         }
         Ok(if found.is_empty() { verdict } else { Verdict::Different(found.join(", ")) })
     }

@@ -11,7 +11,7 @@ pub enum MigrationError {
     )]
     NotFilled,
     #[error(
-        "the origin was not removed, because the verification found {count} differences ({examples}). List them with `hayloft bucket origin verify`, or accept them with --force"
+        "the origin was not removed, because the verification failed ({examples}; differences: {count}). List them with `hayloft bucket origin verify`, or accept them with --force"
     )]
     NotVerified { count: usize, examples: String },
     #[error(transparent)]

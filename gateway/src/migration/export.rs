@@ -6,15 +6,16 @@ use super::cursor::{Cursor, start};
 use super::origin::setting_of;
 use crate::access::acl_of;
 use crate::domain::{
-    Bucket, Content, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, ObjectHead,
+    Bucket, Content, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
     RemoteBucket, Upload,
 };
 use crate::limits::FAN_OUT;
 use crate::overlay::local::{current, versions_of};
+use crate::overlay::remote::unexpected;
 use futures::stream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::schema::{Lock, ObjectVersion, setting};
-use hayloft_proto::admin::{ExportObjects, ExportedObjects};
+use hayloft_proto::admin::{ExportObjects, ExportedObjects, SentObject};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -29,6 +30,10 @@ const PAGE_BYTES: u64 = 1 << 30;
 /// Pages that are read to find one key in the other store. If it is not in them, the object is uploaded.
 const LOOKUP_PAGES: usize = 4;
 
+const NAMED_FAILURES: usize = 20;
+/// After this many failures in a row the store is taken to be down, or the key to be wrong.
+const MAX_FAILURES_IN_A_ROW: usize = 50;
+
 #[derive(Serialize, Deserialize)]
 enum Phase {
     Upload { after: Option<String> },
@@ -38,6 +43,38 @@ enum Phase {
 impl Default for Phase {
     fn default() -> Self {
         Self::Upload { after: None }
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    phase: Phase,
+    failures: Failures,
+}
+
+/// Keys that could not be exported. They do not hold up the others, and fail the last page.
+#[derive(Default, Serialize, Deserialize)]
+struct Failures {
+    count: u64,
+    named: Vec<String>,
+}
+
+impl Failures {
+    fn add(&mut self, key: &str, error: &DomainError) {
+        self.count += 1;
+        if self.named.len() < NAMED_FAILURES {
+            let why =
+                if let DomainError::Origin { reason } = error { reason.clone() } else { error.to_string() };
+            self.named.push(format!("{key}: {why}"));
+        }
+    }
+
+    fn error(&self, ending: &str) -> DomainError {
+        unexpected(format!(
+            "keys that were not exported: {}. {ending}. {}",
+            self.count,
+            self.named.join("; ")
+        ))
     }
 }
 
@@ -58,8 +95,12 @@ pub async fn step(
     request: ExportObjects,
 ) -> Result<ExportedObjects, DomainError> {
     let ExportObjects { to, delete, dry_run, after, .. } = request;
-    let other = gateway.overlay.connect(&setting_of(to)?)?;
-    let export = Export { gateway, bucket, other: &*other, delete, dry_run, warnings: Mutex::default() };
+    let to = setting_of(to)?;
+    let other = gateway.overlay.connect(&to)?;
+    let origin = gateway.overlay.origin_in(&*gateway.control.read_settings(bucket.id()).await?)?;
+    let origin = origin.filter(|origin| origin.is_at(&to));
+    let export =
+        Export { gateway, bucket, other: &*other, origin, delete, dry_run, warnings: Mutex::default() };
     if gateway.control.keeps(bucket.id()).await? == Keeps::Versions {
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
@@ -74,30 +115,40 @@ struct Export<'a> {
     gateway: &'a Gateway,
     bucket: &'a Arc<Bucket>,
     other: &'a dyn RemoteBucket,
+    /// Set if the other store is the bucket's origin. Later writes there are then in no other place.
+    origin: Option<Origin>,
     delete: bool,
     dry_run: bool,
     warnings: Mutex<BTreeSet<&'static str>>,
 }
 
 impl Export<'_> {
-    async fn page(&self, cursor: Cursor<Phase>) -> Result<ExportedObjects, DomainError> {
-        let Cursor { from, phase } = cursor;
+    async fn page(&self, cursor: Cursor<State>) -> Result<ExportedObjects, DomainError> {
+        let Cursor { from, phase: State { phase, mut failures } } = cursor;
         let mut done = ExportedObjects::default();
         let next = match phase {
             Phase::Upload { after } => {
-                match self.upload_page(start(None, after.as_ref().unwrap_or(&from)), &mut done).await? {
+                match self
+                    .upload_page(start(None, after.as_ref().unwrap_or(&from)), &mut done, &mut failures)
+                    .await?
+                {
                     None => self.delete.then_some(Phase::Delete { token: None }),
                     after => Some(Phase::Upload { after }),
                 }
             }
             Phase::Delete { token } => {
                 let page = self.other.page("", &start(token, &from), PAGE).await?;
-                done.deleted =
-                    self.delete_page(page.items().map(|entry| entry.key.clone()).collect()).await?;
+                done.deleted = self.delete_page(page.items().collect(), &mut failures).await?;
                 page.next.map(|token| Phase::Delete { token: Some(token) })
             }
         };
-        Ok(ExportedObjects { next: Cursor::write(from, next)?, ..done })
+        if next.is_none() && failures.count > 0 {
+            return Err(failures.error("All others were handled"));
+        }
+        Ok(ExportedObjects {
+            next: Cursor::write(from, next.map(|phase| State { phase, failures }))?,
+            ..done
+        })
     }
 
     /// Returns the last key of the page if there are more.
@@ -105,6 +156,7 @@ impl Export<'_> {
         &self,
         start: ListStart,
         done: &mut ExportedObjects,
+        failures: &mut Failures,
     ) -> Result<Option<String>, DomainError> {
         let origin = self.gateway.control.read_settings(self.bucket.id()).await?.get::<setting::Origin>()?;
         let list = ListRequest { start: start.clone(), max: PAGE, ..ListRequest::default() };
@@ -131,17 +183,26 @@ impl Export<'_> {
         let mut work = Vec::new();
         for entry in here.items().cloned() {
             let theirs = there.remove(&entry.key);
-            work.push(self.update(entry, theirs, is_complete));
+            work.push(async move {
+                let sent = SentObject { key: entry.key.clone(), etag: entry.version.etag.clone() };
+                (sent, self.update(entry, theirs, is_complete).await)
+            });
         }
-        let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
-        while let Some(sent) = work.try_next().await? {
-            match sent {
-                Outcome::Different { bytes } => {
+        let (mut work, mut in_a_row) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
+        while let Some((object, outcome)) = work.next().await {
+            in_a_row = if outcome.is_ok() { 0 } else { in_a_row + 1 };
+            match outcome {
+                Ok(Outcome::Different { bytes }) => {
                     done.copied += 1;
                     done.bytes += bytes;
+                    done.first_sent = done.first_sent.take().into_iter().chain([object]).min();
                 }
-                Outcome::Same => done.same += 1,
-                Outcome::Gone => {}
+                Ok(Outcome::Same) => done.same += 1,
+                Ok(Outcome::Gone) => {}
+                Err(error) => failures.add(&object.key, &error),
+            }
+            if in_a_row == MAX_FAILURES_IN_A_ROW {
+                return Err(failures.error("The export was stopped"));
             }
         }
         Ok(next)
@@ -165,6 +226,11 @@ impl Export<'_> {
                 return Ok(Outcome::Same);
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
+            if theirs.is_some()
+                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.headers()).is_some())
+            {
+                return Err(conflict("copied"));
+            }
             self.note_omissions(&head);
             if !self.dry_run {
                 let content = |range| self.content(&ours.key, &head.version, range);
@@ -250,24 +316,46 @@ impl Export<'_> {
     }
 
     /// Returns how many of the other store's objects were deleted, or would be.
-    async fn delete_page(&self, keys: BTreeSet<String>) -> Result<u64, DomainError> {
-        let local = versions_of(&self.gateway.objects, self.bucket, keys.clone()).await?;
+    async fn delete_page(
+        &self,
+        there: Vec<&ObjectEntry>,
+        failures: &mut Failures,
+    ) -> Result<u64, DomainError> {
+        let keys = there.iter().map(|entry| entry.key.clone()).collect();
+        let local = versions_of(&self.gateway.objects, self.bucket, keys).await?;
         let mut work = Vec::new();
-        for key in keys {
-            if local.get(&key).and_then(|versions| current(versions)).is_none() {
-                work.push(self.delete_key(key));
+        for theirs in there {
+            if local.get(&theirs.key).and_then(|versions| current(versions)).is_none() {
+                work.push(async move { (theirs, self.delete_key(theirs).await) });
             }
         }
-        let deleted: Vec<bool> = stream::iter(work).buffer_unordered(FAN_OUT).try_collect().await?;
-        Ok(deleted.into_iter().map(u64::from).sum())
+        let (mut work, mut deleted) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
+        while let Some((theirs, done)) = work.next().await {
+            match done {
+                Ok(was_deleted) => deleted += u64::from(was_deleted),
+                Err(error) => failures.add(&theirs.key, &error),
+            }
+        }
+        Ok(deleted)
     }
 
     /// Checks the key right before deleting it: a client may have written it since the listing.
-    async fn delete_key(&self, key: String) -> Result<bool, DomainError> {
-        let is_deleted = self.gateway.overlay.is_deleted(self.bucket, &key).await?;
+    async fn delete_key(&self, theirs: &ObjectEntry) -> Result<bool, DomainError> {
+        let (overlay, key) = (&self.gateway.overlay, &theirs.key);
+        if self.origin.is_some()
+            && let Some(date) = overlay.deletion_date(self.bucket, key).await?
+            && overlay.is_later_there(theirs.version.modified_ms, date)
+        {
+            return Err(conflict("deleted"));
+        }
+        let is_deleted = overlay.is_deleted(self.bucket, key).await?;
         if is_deleted && !self.dry_run {
-            self.other.delete(&key).await?;
+            self.other.delete(key).await?;
         }
         Ok(is_deleted)
     }
+}
+
+fn conflict(event_here: &str) -> DomainError {
+    unexpected(format!("it was written there after it was {event_here} here, and is left as it is"))
 }

@@ -13,4 +13,5 @@ mod probe;
 mod progress;
 pub mod verify;
 
+pub use compare::Depth;
 pub use error::MigrationError;

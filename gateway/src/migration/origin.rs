@@ -1,5 +1,6 @@
 //! Attaching a bucket's origin, its status, and detaching it.
 
+use super::compare::Depth;
 use super::error::MigrationError;
 use super::progress::{self, FINDINGS, Findings};
 use super::{probe, verify};
@@ -11,7 +12,7 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::setting::{self, Origin, Setting as _};
 use hayloft_proto::admin::{BucketOrigin, OtherStore};
 
-/// A verification that passed within this time allows removing the origin.
+/// After a verification that passed within this time, removing the origin only compares the listings again.
 const VERIFICATION_VALID_MS: u64 = 60 * 60 * 1000;
 /// Differences that a refusal names.
 const NAMED_DIFFERENCES: usize = 3;
@@ -66,16 +67,29 @@ pub async fn set(
     origin: Origin,
     dry_run: bool,
 ) -> Result<BucketOrigin, MigrationError> {
-    let warnings = probe::warnings(gateway, bucket, &*gateway.overlay.connect(&origin)?).await?;
+    let remote = gateway.overlay.connect(&origin)?;
+    // Before any object is read: a bucket that is its own origin would pass each request to itself forever.
+    if remote.hayloft_bucket_id().await? == Some(bucket.id().to_string()) {
+        let reason = "that is this bucket itself: give the address of the old store".to_owned();
+        return Err(DomainError::InvalidArgument { reason }.into());
+    }
+    let warnings = probe::warnings(gateway, bucket, &*remote).await?;
     if dry_run {
         return Ok(initial_status(origin, warnings));
     }
     // What gateways found in the previous origin says nothing about this one.
-    for (number, mut done) in progress::of_gateways(&gateway.control.read_settings(bucket.id()).await?.row) {
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    for (number, mut done) in progress::of_gateways(&settings.row) {
         (done.idle_with, done.failures) = (None, Vec::new());
         progress::write(gateway, bucket.id(), number, &done).await?;
     }
-    progress::write(gateway, bucket.id(), FINDINGS, &Findings { warnings, verified_ms: None }).await?;
+    progress::write(
+        gateway,
+        bucket.id(),
+        FINDINGS,
+        &Findings { warnings, verified_ms: None, ..progress::findings(&settings.row) },
+    )
+    .await?;
     publish(gateway, bucket.id(), &origin).await?;
     status(gateway, bucket.id()).await
 }
@@ -111,19 +125,20 @@ pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin,
     })
 }
 
-/// Detaches the origin, and returns its last status. Unless `force` is set, a verification must have passed recently, or pass now.
+/// Detaches the origin, and returns its last status. Unless `force` is set, a verification must pass first.
 pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<BucketOrigin, MigrationError> {
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let origin =
         settings.get::<Origin>()?.filter(|origin| !origin.is_left).ok_or(MigrationError::NoOrigin)?;
     let verified_ms = progress::findings(&settings.row).verified_ms;
-    if !force
-        && verified_ms.is_none_or(|at| at.abs_diff(gateway.overlay.env.wall_millis()) > VERIFICATION_VALID_MS)
-    {
-        if !origin.is_filled {
+    if !force {
+        let is_recent = verified_ms
+            .is_some_and(|at| at.abs_diff(gateway.overlay.env.wall_millis()) <= VERIFICATION_VALID_MS);
+        if !origin.is_filled && !is_recent {
             return Err(MigrationError::NotFilled);
         }
-        let found = verify::run(gateway, bucket, false).await?;
+        let found =
+            verify::run(gateway, bucket, if is_recent { Depth::Listings } else { Depth::Attributes }).await?;
         if found.passed != Some(true) {
             let missing = found.missing.iter().map(|key| format!("{key} is missing here"));
             let examples: Vec<String> =

@@ -50,7 +50,7 @@ pub(super) async fn warnings(
         versions,
         when_denied(
             ObjectPermission::Tags,
-            "Tags, if there are any, are neither copied nor compared: the key needs s3:GetObjectTagging."
+            "Tags cannot be read. Objects known to have tags are not copied, and others arrive without: the key needs s3:GetObjectTagging."
         ),
         when_denied(ObjectPermission::Acl, ACL_DENIED),
         locks,

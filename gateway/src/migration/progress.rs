@@ -32,6 +32,9 @@ pub(super) struct Findings {
     pub(super) warnings: Vec<String>,
     /// When the verification ended, if it passed.
     pub(super) verified_ms: Option<u64>,
+    /// Contents were found to differ, so only a verification of contents can pass.
+    #[serde(default)]
+    pub(super) contents_differed: bool,
 }
 
 /// The number of a gateway's [`Progress`]. Two that get the same number both do that share of the work.

@@ -3,7 +3,7 @@
 //! It follows the origin's listings and looks each key up, so key order does not matter. It runs one page for each call, and records its
 //! verdict after the last, for [`super::origin::remove`].
 
-use super::compare::{Comparer, Verdict};
+use super::compare::{CONTENTS_DIFFER, Comparer, Depth, Verdict};
 use super::cursor::{Cursor, start};
 use super::error::MigrationError;
 use super::probe;
@@ -54,20 +54,23 @@ struct State {
 pub async fn step(
     gateway: &Gateway,
     bucket: &Bucket,
-    deep: bool,
+    depth: Depth,
     after: Option<String>,
 ) -> Result<Comparison, MigrationError> {
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let origin = gateway.overlay.origin_in(&settings)?.ok_or(MigrationError::NoOrigin)?;
     let Cursor { from, phase: State { phase, has_failed, warnings } } = Cursor::read(after);
     let is_whole = from.is_empty();
+    let mut recorded = progress::findings(&settings.row);
+    let depth = if recorded.contents_differed { Depth::Contents } else { depth };
     let (mut phase, now_ms) = (phase, gateway.overlay.env.wall_millis());
-    let comparer = Comparer { gateway, bucket, origin: &origin, deep, now_ms, warnings: warnings.into() };
+    let comparer = Comparer { gateway, bucket, origin: &origin, depth, now_ms, warnings: warnings.into() };
     if matches!(phase, Phase::Probe) {
         let warnings = probe::warnings(gateway, bucket, &*origin.remote).await?;
         comparer.warnings.lock().extend(warnings.clone());
         // A verification that is cut short by an error must not leave an earlier pass in force.
-        progress::write(gateway, bucket.id(), FINDINGS, &Findings { warnings, verified_ms: None }).await?;
+        recorded = Findings { warnings, verified_ms: None, ..recorded };
+        progress::write(gateway, bucket.id(), FINDINGS, &recorded).await?;
         phase = Phase::Objects { token: None, shared: 0 };
     }
     let page = Page { comparer, from: &from, is_versioned: settings.keeps()? == Keeps::Versions };
@@ -76,26 +79,26 @@ pub async fn step(
     let has_failed = has_failed || !found.missing.is_empty() || !found.different.is_empty();
     let warnings = page.comparer.warnings.into_inner();
     found.warnings = warnings.iter().cloned().collect();
-    if next.is_none() {
-        found.passed = Some(!has_failed);
-        let verified_ms = (is_whole && !has_failed).then(|| gateway.overlay.env.wall_millis());
-        progress::write(
-            gateway,
-            bucket.id(),
-            FINDINGS,
-            &Findings { warnings: found.warnings.clone(), verified_ms },
-        )
-        .await?;
+    found.passed = next.is_none().then_some(!has_failed);
+    let has_passed = is_whole && found.passed == Some(true);
+    let contents_differ = found.different.iter().any(|how| how.ends_with(CONTENTS_DIFFER));
+    if next.is_none() || contents_differ {
+        let findings = Findings {
+            warnings: found.warnings.clone(),
+            verified_ms: has_passed.then(|| gateway.overlay.env.wall_millis()),
+            contents_differed: contents_differ || (recorded.contents_differed && !has_passed),
+        };
+        progress::write(gateway, bucket.id(), FINDINGS, &findings).await?;
     }
     found.next = Cursor::write(from, next.map(|phase| State { phase, has_failed, warnings }))?;
     Ok(found)
 }
 
 /// Runs all pages.
-pub async fn run(gateway: &Gateway, bucket: &Bucket, deep: bool) -> Result<Comparison, MigrationError> {
+pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Comparison, MigrationError> {
     let (mut all, mut after, mut cursors) = (Comparison::default(), None, Tokens::new());
     loop {
-        all.add(step(gateway, bucket, deep, after).await?);
+        all.add(step(gateway, bucket, depth, after).await?);
         let Some(next) = all.next.take() else { return Ok(all) };
         after = Some(cursors.follow(next)?);
     }
@@ -246,8 +249,31 @@ impl Page<'_> {
             let verdict = comparer.compare(copy, None).await?;
             return Ok(if verdict == Verdict::Same { Verdict::ChangedHere } else { verdict });
         }
-        let is_accounted_for = (!self.is_versioned && !versions.is_empty()) || self.has_whiteout(key).await?;
-        Ok(if is_accounted_for { Verdict::ChangedHere } else { Verdict::Missing })
+        if self.is_versioned {
+            return Ok(if self.was_deleted(key, theirs).await? {
+                Verdict::ChangedHere
+            } else {
+                Verdict::Missing
+            });
+        }
+        if current(versions).is_some() {
+            return Ok(Verdict::ChangedHere);
+        }
+        let overlay = &comparer.gateway.overlay;
+        Ok(match overlay.deletion_date(comparer.bucket, key).await? {
+            Some(date) if overlay.is_later_there(theirs.modified_ms, date) => {
+                Verdict::Different("it was written in the old store after it was deleted here".into())
+            }
+            Some(_) => Verdict::ChangedHere,
+            None => Verdict::Missing,
+        })
+    }
+
+    /// Whether a version that has no copy was deleted here: it is older than the key's whiteout, before which all were imported.
+    async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
+        let overlay = &self.comparer.gateway.overlay;
+        let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
+        Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date)))
     }
 
     /// Finds imported objects that the origin no longer has: something still writes there, or the store has lost data.
@@ -295,7 +321,7 @@ impl Page<'_> {
                 _ if *is_latest && !version.is_marker() => continue,
                 Some(_) if version.is_marker() => continue,
                 Some(copy) => unless_refused(self.comparer.compare(copy, id.as_deref()).await)?,
-                None if fits_as_noncurrent(version) && self.has_whiteout(key).await? => continue,
+                None if fits_as_noncurrent(version) && self.was_deleted(key, version).await? => continue,
                 None => Verdict::Missing,
             };
             let kind = if version.is_marker() { "delete marker" } else { "version" };

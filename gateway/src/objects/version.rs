@@ -190,7 +190,7 @@ impl Objects {
     }
 
     /// The newest of what is kept of a key and `counts`: a version or a delete marker, with its detail.
-    pub(super) async fn newest_kept(
+    pub(crate) async fn newest_kept(
         &self,
         bucket: &Bucket,
         key: &str,

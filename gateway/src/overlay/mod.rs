@@ -28,12 +28,16 @@ use crate::limits::BACKGROUND_FETCHES;
 use crate::objects::Objects;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
+use hayloft_common::schema::ObjectRow;
 use hayloft_common::schema::setting::{self, Setting as _};
 use in_flight::InFlight;
 use remote::{Connector, RemoteBucket, unexpected};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use whiteouts::Whiteouts;
+
+/// How far ahead the origin's clock may be before its dates are disregarded.
+const CLOCK_TOLERANCE_MS: u64 = 5 * 60 * 1000;
 
 /// The outcome of fetching a version from the origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,18 @@ pub struct Origin {
     id: String,
     /// When the setting was written, in microseconds. It is the same on all gateways.
     since: u64,
+}
+
+fn id_of(store: &setting::Origin) -> String {
+    let name = format!("{}/{}", store.endpoint.trim().trim_end_matches('/').to_lowercase(), store.bucket);
+    hex::encode(&Hash::of(name.as_bytes()).as_bytes()[..4])
+}
+
+impl Origin {
+    /// Whether a store has this origin's address and bucket.
+    pub(crate) fn is_at(&self, store: &setting::Origin) -> bool {
+        self.id == id_of(store)
+    }
 }
 
 /// One for a gateway; clones are the same.
@@ -104,12 +120,11 @@ impl Overlay {
         let Some(setting) = settings.get::<setting::Origin>()?.filter(|origin| !origin.is_left) else {
             return Ok(None);
         };
-        let name = format!("{}/{}", setting.endpoint.trim_end_matches('/'), setting.bucket);
         let document = settings.row.documents.get(&setting::Origin::NUMBER);
         Ok(Some(Origin {
             remote: self.connect(&setting)?,
             is_filled: setting.is_filled,
-            id: hex::encode(&Hash::of(name.as_bytes()).as_bytes()[..4]),
+            id: id_of(&setting),
             since: document.map_or(0, |document| document.stamp.micros),
         }))
     }
@@ -119,6 +134,18 @@ impl Overlay {
         // In this order, because a marker is removed only after the whiteout is written.
         Ok(self.objects.latest_marker(bucket, key).await?.is_some()
             || self.whiteouts.contains(bucket.id(), key).await?)
+    }
+
+    /// When the key was last deleted here, in milliseconds, as far as that is recorded.
+    pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> Result<Option<u64>, DomainError> {
+        let newest = self.objects.newest_kept(bucket, key, |_| true).await?;
+        let marker = newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker());
+        Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
+    }
+
+    /// Whether the origin's date for a version is after a date of ours. A date far in the future says only that its clock is wrong.
+    pub(crate) fn is_later_there(&self, their_ms: u64, our_ms: u64) -> bool {
+        our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
     }
 
     async fn is_shadowed(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {

@@ -95,6 +95,8 @@ pub trait RemoteBucket: Send + Sync {
     async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError>;
     /// Whether the store denies this for an object.
     async fn denies(&self, permission: ObjectPermission, key: &str) -> Result<bool, DomainError>;
+    /// The bucket's id, if the store is a Hayloft cluster.
+    async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError>;
     /// Whether the bucket has Object Lock. `None`: the key may not ask.
     async fn has_object_lock(&self) -> Result<Option<bool>, DomainError>;
     /// Whether versioning is enabled or suspended.

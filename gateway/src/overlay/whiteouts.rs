@@ -1,7 +1,7 @@
 //! The keys of which a version was deleted permanently while the bucket had an origin. Nothing is read or imported from the origin
 //! under such a key again.
 //!
-//! Whiteouts are K2V items of a system bucket, one partition for each bucket. They last until the origin is removed.
+//! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is removed.
 
 use crate::control::types::Bucket;
 use crate::error::DomainError;
@@ -37,22 +37,37 @@ impl Whiteouts {
     }
 
     pub(crate) async fn contains(&self, bucket: BucketId, key: &str) -> Result<bool, DomainError> {
+        Ok(self.date(bucket, key).await?.is_some())
+    }
+
+    /// The date of a key's whiteout, in milliseconds.
+    pub(crate) async fn date(&self, bucket: BucketId, key: &str) -> Result<Option<u64>, DomainError> {
+        let date = |value: &Bytes| value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
         match self.items.read(&self.home, &bucket.to_string(), key).await {
-            Ok(item) => Ok(!item.get().is_tombstone()),
-            Err(ItemError::NoSuchItem) => Ok(false),
+            Ok(item) => Ok(item.get().values().into_iter().flatten().map(date).max()),
+            Err(ItemError::NoSuchItem) => Ok(None),
             Err(error) => Err(domain(error)),
         }
     }
 
     /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
-    pub(super) async fn add(&self, bucket: BucketId, key: &str) -> Result<(), DomainError> {
+    pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> Result<(), DomainError> {
         let partition = bucket.to_string();
         let replaced = match self.items.read(&self.home, &partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
             Err(error) => return Err(domain(error)),
         };
-        self.items.insert(&self.home, &partition, key, replaced, Some(Bytes::new())).await.map_err(domain)
+        self.items
+            .insert(
+                &self.home,
+                &partition,
+                key,
+                replaced,
+                Some(Bytes::copy_from_slice(&date_ms.to_be_bytes())),
+            )
+            .await
+            .map_err(domain)
     }
 
     /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.

@@ -11,8 +11,8 @@ use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::objects::purge::PurgedVersion;
 use crate::objects::types::{
-    CompleteUpload, CopyObject, DeleteOutcome, Deleted, Deletion, ObjectHead, PutDone, PutObject,
-    VersionKind, VersionName,
+    CompleteUpload, CopyObject, DeleteOutcome, Deleted, Deletion, ListRequest, ObjectHead, PutDone,
+    PutObject, Restore, Restored, VersionKind, VersionName,
 };
 use crate::rows::precondition::Condition;
 use futures::stream::{self, StreamExt as _};
@@ -120,6 +120,23 @@ impl Overlay {
         self.objects.purge_version(version, owner).await
     }
 
+    pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        if self.origin(bucket).await?.is_some()
+            && !self.list(bucket, ListRequest { max: 1, ..ListRequest::default() }).await?.entries.is_empty()
+        {
+            return Err(DomainError::BucketNotEmpty { name: bucket.name.clone() });
+        }
+        self.objects.delete_bucket(bucket).await
+    }
+
+    pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
+        if self.origin(bucket).await?.is_some_and(|origin| !origin.is_filled) {
+            let reason = "The bucket is still being migrated, so the versions to restore may not have arrived. Wait until it is filled.";
+            return Err(DomainError::BucketState { reason });
+        }
+        self.objects.restore(bucket, restore).await
+    }
+
     /// Returns the keys that could not be prepared.
     async fn prepare_batch(
         &self,
@@ -174,17 +191,33 @@ impl Overlay {
     /// Makes a key independent of the origin, so that one of its versions can be deleted. With versioning, its other versions must not
     /// go with it, so they are imported first.
     async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
-        let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
-        if is_versioned && !origin.is_filled && !self.whiteouts.contains(bucket.id(), key).await? {
-            let history = history_of(&*origin.remote, key).await?;
-            match self.import_history(&Arc::new(bucket.clone()), origin, key, history, &|_| ()).await? {
-                Fetched::Stored(_) | Fetched::Shadowed => {}
-                Fetched::Conflict => return Err(DomainError::Contention),
-                Fetched::NotFound => {
-                    return Err(unexpected(format!("a listed version of {key} does not exist")));
-                }
-            }
+        let now_ms = self.env.wall_millis();
+        if self.control.keeps(bucket.id()).await? != Keeps::Versions {
+            return self.whiteouts.add(bucket.id(), key, now_ms).await;
         }
-        self.whiteouts.add(bucket.id(), key).await
+        // With versioning, the date stays that of the first whiteout: nothing was imported after it.
+        if let Some(since_ms) = self.whiteouts.date(bucket.id(), key).await? {
+            return self.whiteouts.add(bucket.id(), key, since_ms).await;
+        }
+        match self.import_all_versions(bucket, origin, key).await {
+            // A filled bucket does not depend on its origin. The attempt is for versions that were written there since.
+            Err(DomainError::Origin { .. }) if origin.is_filled => {}
+            imported => imported?,
+        }
+        self.whiteouts.add(bucket.id(), key, now_ms).await
+    }
+
+    async fn import_all_versions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+    ) -> Result<(), DomainError> {
+        let history = history_of(&*origin.remote, key).await?;
+        match self.import_history(&Arc::new(bucket.clone()), origin, key, history, &|_| ()).await? {
+            Fetched::Stored(_) | Fetched::Shadowed => Ok(()),
+            Fetched::Conflict => Err(DomainError::Contention),
+            Fetched::NotFound => Err(unexpected(format!("a listed version of {key} does not exist"))),
+        }
     }
 }

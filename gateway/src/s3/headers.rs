@@ -23,6 +23,8 @@ const CONTENT: [&str; 6] = [
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
 /// The one kind of encryption by the server: by its disks.
 pub const AES256: &str = "AES256";
+/// In the response to HeadBucket, so that a migration can tell when a bucket is given itself as its origin.
+pub const BUCKET_ID: &str = "x-hayloft-bucket-id";
 /// The groups that an ACL can name.
 pub const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 pub const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";

@@ -16,6 +16,7 @@ use crate::domain::{
 };
 use crate::http::client::{Client, Received, Remote};
 use crate::overlay::remote::{repeated_token, unexpected};
+use crate::s3::headers::BUCKET_ID;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
@@ -222,7 +223,8 @@ impl RemoteBucket for S3Bucket {
             return Ok(Some(RemoteAcl::default()));
         }
         let reply = self.http.ask(&Call::get(key, &query(Some("acl"), version))).await?;
-        if reply.is_not_implemented() {
+        // MinIO ignores the version here, and so finds no key whose latest version is a delete marker.
+        if reply.is_not_implemented() || (version.is_some() && reply.has_code("NoSuchKey")) {
             return Ok(Some(RemoteAcl::default()));
         }
         if reply.is_denied() { Ok(None) } else { reply::acl(&self.http.success(reply)?.body).map(Some) }
@@ -250,6 +252,11 @@ impl RemoteBucket for S3Bucket {
             Err(reply) if reply.is_transient() || reply.code.is_none() => Err(self.http.refusal(&reply)),
             response => Ok(response.is_err_and(|reply| reply.is_denied())),
         }
+    }
+
+    async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError> {
+        let reply = self.http.ask(&Call { method: Method::HEAD, ..Call::get("", &[]) }).await?;
+        Ok(reply.headers.get(BUCKET_ID).and_then(|id| id.to_str().ok()).map(str::to_owned))
     }
 
     async fn has_object_lock(&self) -> Result<Option<bool>, DomainError> {

@@ -146,6 +146,9 @@ impl Store {
                 format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"),
             );
         }
+        if !query.has("max-keys") {
+            return reply(200, "");
+        }
         let (of_versions, prefix) = (query.has("versions"), query.get("prefix").unwrap_or_default());
         let mut keys: Vec<_> = state.keys.iter().filter(|(key, _)| key.starts_with(prefix)).collect();
         if state.lists_in_reverse {

@@ -70,7 +70,7 @@ pub struct BucketOrigin {
     pub verified_at: Option<String>,
 }
 
-/// Request of RemoveBucketOrigin. Unless a verification passed in the last hour, the call runs one and fails if it does.
+/// Request of RemoveBucketOrigin. The call runs a verification first, of the listings alone if a full one passed in the last hour.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoveBucketOrigin {
@@ -142,7 +142,14 @@ pub struct ExportObjects {
     pub after: Option<String>,
 }
 
-/// Answer of ExportObjects.
+/// An object that an export sent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SentObject {
+    pub key: String,
+    pub etag: String,
+}
+
+/// Answer of ExportObjects. If keys could not be exported, the last page is an error that names them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ExportedObjects {
@@ -150,6 +157,9 @@ pub struct ExportedObjects {
     pub bytes: u64,
     pub deleted: u64,
     pub same: u64,
+    /// The first object that this page sent. The same one in every round means that the other store does not keep or list it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_sent: Option<SentObject>,
     /// What the other store does not get.
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -115,14 +115,15 @@ async fn may_create_again(cx: &Context) -> S3Result<bool> {
     Ok(cx.gateway.control.setting::<Acl>(&bucket).await?.is_none())
 }
 
-pub(in crate::s3) async fn head(cx: Context, _: Arc<Bucket>) -> S3Result<S3Response> {
+pub(in crate::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let mut response = empty(StatusCode::OK);
+    set(response.headers_mut(), crate::s3::headers::BUCKET_ID, &bucket.id().to_string());
     set(response.headers_mut(), "x-amz-bucket-region", &cx.config.auth.region);
     Ok(response)
 }
 
 pub(in crate::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    cx.gateway.objects.delete_bucket(&bucket).await?;
+    cx.gateway.overlay.delete_bucket(&bucket).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

@@ -219,7 +219,7 @@ fn statements(bucket: &str, decisions: &[Decision], notes: &mut BTreeSet<String>
     let mut grouped: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for Decision { action, allowed, denied } in decisions.iter().filter(|one| !one.allowed.is_empty()) {
         if POLICY_CHANGES.contains(&action.name) {
-            notes.insert("changing the bucket policy is left out: the policy holds these limits".to_owned());
+            notes.insert("changing the bucket policy is left out, because the key could use that to lift its own limits".to_owned());
             continue;
         }
         for (effect, scopes) in [("Allow", allowed), ("Deny", denied)] {
