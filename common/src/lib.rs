@@ -3,10 +3,11 @@
 //! world.
 //!
 //! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted).
-//! Imports go downwards only (`limits`, `times` and `date` are free for all): `id hash map codec env` ← `stamp crdt` ← `policy k2v schema layout` ← `cas` ←
+//! Imports go downwards only (`limits`, `times` and `date` are free for all): `id hash map codec env` ← `stamp crdt capability` ← `policy k2v schema layout` ← `cas` ←
 //! `config` ← `telemetry service`.
 
 pub mod block;
+pub mod capability;
 pub mod cas;
 pub mod codec;
 pub mod config;

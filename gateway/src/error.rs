@@ -3,6 +3,7 @@
 
 use crate::blocks::body::BodyError;
 use crate::blocks::checksum::ChecksumAlgorithm;
+use hayloft_common::capability::UpgradeRequired;
 
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -86,8 +87,8 @@ pub enum DomainError {
     NoParts,
     #[error("the completed object would have {found} bytes, not the {expected} announced")]
     WrongObjectSize { expected: u64, found: u64 },
-    #[error("every storage node must run release 0.2 or later: {node}")]
-    OldNode { node: String },
+    #[error(transparent)]
+    UpgradeRequired(#[from] UpgradeRequired),
     /// The request makes no sense for a reason that needs no type of its own.
     #[error("{reason}")]
     InvalidArgument { reason: String },

@@ -9,15 +9,18 @@ use crate::counted::Calls;
 use crate::error::RpcError;
 use crate::message::membership::LearnLayout;
 use crate::message::{self, Class, Message};
+use crate::releases::Releases;
 use crate::stats::PeerStats;
 use crate::trace;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, read_quorum, write_quorum};
+use hayloft_common::schema::TableId;
 use hayloft_common::telemetry::metric::RpcMetrics;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -83,8 +86,7 @@ pub struct Cluster {
     suspects: Mutex<BTreeMap<NodeId, Duration>>,
     /// Nodes that seemed to be behind, and the epoch they were told of when.
     taught: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
-    /// The versions of the storage nodes' programs, as they tell them.
-    programs: Mutex<BTreeMap<NodeId, String>>,
+    releases: Releases,
     /// The epoch in force.
     epochs: watch::Sender<u64>,
     /// See [`Cluster::break_write_back`].
@@ -111,7 +113,7 @@ impl Cluster {
             store,
             suspects: Mutex::default(),
             taught: Mutex::default(),
-            programs: Mutex::default(),
+            releases: Releases::default(),
             no_write_back: AtomicBool::new(false),
             calls: OnceLock::new(),
         })
@@ -151,19 +153,25 @@ impl Cluster {
         self.epochs.subscribe()
     }
 
-    pub(crate) fn note_program(&self, node: NodeId, version: &str) {
-        self.programs.lock().insert(node, version.to_owned());
+    pub fn releases(&self) -> &Releases {
+        &self.releases
     }
 
-    /// A storage node of the layout whose program is of an earlier release than this one (its first two numbers), and its version.
-    /// Who has not told a version is none.
-    pub fn older_than(&self, release: (u32, u32)) -> Option<(NodeId, String)> {
-        let is_older = |version: &String| release_of(version).is_some_and(|theirs| theirs < release);
-        let nodes = self.layout().storage_nodes();
-        let programs = self.programs.lock();
-        nodes.into_iter().find_map(|node| {
-            programs.get(&node).filter(|version| is_older(version)).map(|version| (node, version.clone()))
-        })
+    /// Whether a capability may be used now, or which members must be upgraded first. It sends no message, and a member whose
+    /// release is unknown does not block.
+    pub fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        let has_role = |node| self.layout.load().has_role(node);
+        let members = self.releases.lacking(capability, self.pool.local_id(), has_role);
+        if members.is_empty() {
+            Ok(())
+        } else {
+            Err(UpgradeRequired { requirement: capability.into(), members })
+        }
+    }
+
+    /// Whether messages to storage nodes may name this table.
+    pub fn all_know(&self, table: TableId) -> bool {
+        table.capability().is_none_or(|capability| self.require(capability).is_ok())
     }
 
     pub fn consistency_mode(&self) -> ConsistencyMode {
@@ -328,26 +336,5 @@ impl Cluster {
             return false;
         }
         true
-    }
-}
-
-/// The first two numbers of a version.
-fn release_of(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::release_of;
-
-    #[test]
-    fn releases_are_compared_by_their_first_two_numbers() {
-        for (version, release) in
-            [("0.1.7", Some((0, 1))), ("0.10.0-rc.1", Some((0, 10))), ("2", None), ("test", None), ("", None)]
-        {
-            assert_eq!(release_of(version), release, "{version}");
-        }
-        assert!(release_of("0.9.9") < release_of("0.10.0"));
     }
 }

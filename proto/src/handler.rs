@@ -24,9 +24,28 @@ pub struct Incoming {
     pub trace: Option<TraceContext>,
 }
 
+/// A connection that a peer has opened.
+#[derive(Debug)]
+pub struct Connection<'a> {
+    /// Unique among the connections of a server.
+    pub number: u64,
+    pub peer: NodeId,
+    pub peer_role: Role,
+    /// Protocol version agreed with the peer.
+    pub protocol: u16,
+    /// The peer's address.
+    pub from: &'a str,
+}
+
 /// What answers calls.
 #[async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// Answers one call. May be dropped at any await: the caller left, or the deadline passed.
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError>;
+
+    /// Called before the first call on a connection.
+    fn connected(&self, _connection: &Connection<'_>) {}
+
+    /// Called when the connection of that number has ended, for whatever reason.
+    fn disconnected(&self, _number: u64) {}
 }

@@ -349,7 +349,8 @@ mod tests {
     #[test]
     fn the_wire_form_never_changes() {
         let params = Params { max_head: 4 << 20, ..params() };
-        let greeting = Greeting::make(&member(1), &sessions().0, Kind::Bulk, params);
+        let first = Member { protocol: (1, 1), ..member(1) };
+        let greeting = Greeting::make(&first, &sessions().0, Kind::Bulk, params);
         let now = format!("{}\n", hex::encode(greeting.encode()));
         assert_eq!(now, include_str!("../tests/golden/greeting_v1.txt"));
     }

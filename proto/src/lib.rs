@@ -10,7 +10,7 @@
 
 /// Oldest and newest protocol version this release speaks; the newest both peers know is used.
 pub const PROTOCOL_MIN: u16 = 1;
-pub const PROTOCOL_MAX: u16 = 1;
+pub const PROTOCOL_MAX: u16 = 2;
 
 pub mod admin;
 pub mod agree;
@@ -41,6 +41,7 @@ pub mod membership;
 pub mod message;
 pub mod one_way;
 pub mod relay;
+pub mod releases;
 pub mod secure;
 pub mod server;
 pub mod stats;

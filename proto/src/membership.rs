@@ -11,7 +11,7 @@ use crate::body::Body;
 use crate::cluster::Cluster;
 use crate::message::{
     self,
-    membership::{Exchange, ExchangeReply, Forgotten, PeerInfo},
+    membership::{Exchange, ExchangeReply, Forgotten, Notices, PeerInfo},
 };
 use crate::one_way::{Direction, OneWay};
 use hayloft_common::codec;
@@ -151,6 +151,7 @@ impl Membership {
             if self.is_forgotten(node) {
                 self.cluster.pool().remove(node);
                 self.clocks.lock().remove(&node);
+                self.cluster.releases().note_gateways(node, Vec::new());
             } else if let Some(told) = told {
                 self.cluster.pool().set_addresses(node, self.addresses(node, &told));
             }
@@ -326,6 +327,7 @@ impl Membership {
         }
         let staged = self.staged();
         let Known { peers, progress, digest: known } = self.known().unless(&request.known);
+        let forgotten = self.forgotten.lock().clone();
         ExchangeReply {
             peers,
             layout: (layout.epoch > request.epoch).then(|| (*layout).clone()),
@@ -334,7 +336,7 @@ impl Membership {
             wall_ms: self.cluster.env().wall_millis(),
             progress,
             known,
-            forgotten: self.forgotten.lock().clone(),
+            notices: Notices { forgotten, old_gateways: self.cluster.releases().connected_gateways() },
         }
     }
 
@@ -357,7 +359,7 @@ impl Membership {
             let mut peers = self.peers.lock();
             if peers.get(&info.id).is_none_or(|known| known.incarnation < info.incarnation) {
                 self.cluster.pool().set_addresses(info.id, self.addresses(info.id, &info.addresses));
-                self.cluster.note_program(info.id, &info.program);
+                self.cluster.releases().note_node(info);
                 peers.insert(info.id, info.clone());
             }
         }
@@ -516,7 +518,9 @@ impl Membership {
                 // First of all: it may tell that this node must not serve.
                 self.take_in(&reply.peers);
                 self.take_progress(&reply.progress);
-                self.merge_forgotten(&reply.forgotten);
+                // Before the forgotten nodes are merged, which drops their reports.
+                self.cluster.releases().note_gateways(id, reply.notices.old_gateways);
+                self.merge_forgotten(&reply.notices.forgotten);
                 self.record_exchange(id, Direction::Outbound);
                 self.known_by.lock().insert(id, reply.known);
                 if reply.wall_ms > 0 {
@@ -535,6 +539,8 @@ impl Membership {
             }
             Err(error) => {
                 tracing::debug!(peer = %id.short(), %error, "gossip failed");
+                // A node that is down could never withdraw its report.
+                self.cluster.releases().note_gateways(id, Vec::new());
                 false
             }
         }

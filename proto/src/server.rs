@@ -3,7 +3,7 @@
 //! Every call runs in a task of its own, which is dropped when the caller cancels, the connection breaks
 //! or the deadline passes. More calls than allowed are told [`RpcError::Overloaded`](crate::error::RpcError::Overloaded) at once.
 
-pub use crate::handler::{Handler, Incoming};
+pub use crate::handler::{Connection, Handler, Incoming};
 
 use crate::answerer;
 use crate::body::Command;
@@ -81,6 +81,7 @@ struct Listed(Arc<Shared>, u64);
 
 impl Drop for Listed {
     fn drop(&mut self) {
+        self.0.handler.disconnected(self.1);
         self.0.delist(self.1);
     }
 }
@@ -119,6 +120,8 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let (commands, inbox) = mpsc::unbounded_channel();
     shared.enlist(number, commands.clone());
     let _listed = Listed(shared.clone(), number);
+    let (peer_role, protocol) = (greeted.agreed.role, greeted.agreed.protocol);
+    shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
     let gates = shared.gates(peer);
     let why = answerer::run(&shared, greeted, gates, commands, inbox).await;
     if why.is_violation() {

@@ -129,7 +129,13 @@ pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
         let is_known = OF_K2V.iter().any(|(action, _)| is_named(pattern, action));
         return if is_known { vec![Level::Bucket, Level::Object] } else { Vec::new() };
     }
-    let names = |actions: &[&str]| actions.iter().any(|action| is_named(pattern, &["s3:", action].concat()));
+    s3_levels(pattern, &[])
+}
+
+/// The same for S3's actions alone, but for those in `except`.
+pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
+    let is_match = |action: &&str| !except.contains(action) && is_named(pattern, &["s3:", action].concat());
+    let names = |actions: &[&str]| actions.iter().any(is_match);
     let tables = [(Level::Bucket, OF_BUCKETS), (Level::Object, OF_OBJECTS)];
     tables.into_iter().filter(|(_, actions)| names(actions)).map(|(level, _)| level).collect()
 }

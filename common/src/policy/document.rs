@@ -45,7 +45,9 @@ pub(super) struct Listed {
 pub struct Statement {
     pub effect: Effect,
     pub principals: Principals,
-    actions: Listed,
+    /// Whether the account is written among the principals, even if a later `*` makes that redundant.
+    pub(super) names_account: bool,
+    pub(super) actions: Listed,
     /// Patterns for `bucket` and `bucket/object`.
     pub(super) resources: Listed,
     pub(super) conditions: Vec<Condition>,
@@ -227,7 +229,7 @@ impl Principals {
         }
     }
 
-    fn parse(json: Json, at: &str) -> Result<Self, PolicyError> {
+    fn parse(json: Json, at: &str, names_account: &mut bool) -> Result<Self, PolicyError> {
         if json == Json::Text("*".to_owned()) {
             return Ok(Self::Everybody);
         }
@@ -249,6 +251,7 @@ impl Principals {
                         "is no access key: write its id, or `arn:aws:iam::000000000000:user/` and its id";
                     PolicyError::new(&at, format!("`{name}` {what}"))
                 })?);
+                *names_account |= keys.last().is_some_and(|key| key == ACCOUNT);
             }
         }
         if keys.is_empty() { Err(PolicyError::new(at, "it names nobody")) } else { Ok(Self::Keys(keys)) }
@@ -308,12 +311,13 @@ impl Statement {
             Some("Deny") => Effect::Deny,
             _ => return Err(PolicyError::new(&format!("{at}.Effect"), "must be `Allow` or `Deny`")),
         };
+        let mut names_account = false;
         let principals = match (fields.take("Principal"), fields.take("NotPrincipal")) {
             (None, None) if bucket.is_none() => Principals::Everybody,
-            (Some(json), None) => Principals::parse(json, &format!("{at}.Principal"))?,
+            (Some(json), None) => Principals::parse(json, &format!("{at}.Principal"), &mut names_account)?,
             (None, Some(json)) => {
                 let at = format!("{at}.NotPrincipal");
-                match Principals::parse(json, &at)? {
+                match Principals::parse(json, &at, &mut names_account)? {
                     Principals::Keys(keys) if effect == Effect::Deny => Principals::NotKeys(keys),
                     Principals::Keys(_) => {
                         return Err(PolicyError::new(&at, "with `Allow` it would let in everybody else"));
@@ -337,26 +341,26 @@ impl Statement {
             Some(json) => conditions(json, &format!("{at}.Condition"))?,
         };
         fields.is_all()?;
-        let statement = Self { effect, principals, actions, resources, conditions };
+        let statement = Self { effect, principals, names_account, actions, resources, conditions };
         if let Some(bucket) = bucket {
             statement.check_levels(at, bucket)?;
         }
         Ok(statement)
     }
 
+    /// Whether an action of this level makes sense with the statement's resources.
+    pub(super) fn accepts_level(&self, level: Level, bucket: &str) -> bool {
+        let is_of_level = |pattern: &Pattern| match level {
+            Level::Bucket => pattern.matches_any_case(bucket),
+            Level::Object => pattern.reaches_into(bucket),
+        };
+        self.actions.but || self.resources.but || self.resources.patterns.iter().any(is_of_level)
+    }
+
     /// Refuses actions that none of the resources can be meant by: `s3:GetObject` on a bucket without `/*` does nothing.
     fn check_levels(&self, at: &str, bucket: &str) -> Result<(), PolicyError> {
-        if self.actions.but || self.resources.but {
-            return Ok(());
-        }
-        let concerned = |level| {
-            self.resources.patterns.iter().any(|pattern| match level {
-                Level::Bucket => pattern.matches_any_case(bucket),
-                Level::Object => pattern.reaches_into(bucket),
-            })
-        };
         for action in &self.actions.patterns {
-            if !actions::levels(action).into_iter().any(concerned) {
+            if !actions::levels(action).into_iter().any(|level| self.accepts_level(level, bucket)) {
                 let what = "an action is about objects (`bucket/*`) and all resources about buckets, or the other way round";
                 return Err(PolicyError::new(&format!("{at}.Resource"), what));
             }

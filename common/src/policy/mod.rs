@@ -4,6 +4,7 @@
 //! was ignored could open a bucket, or lock people out. Pure: no I/O, no clock; what is known of a request is asked of [`Facts`].
 
 mod actions;
+mod compatibility;
 mod condition;
 mod document;
 mod evaluation;

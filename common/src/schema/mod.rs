@@ -33,6 +33,7 @@ pub use part::{PartRow, PartState, PartVersion};
 pub use setting::SettingsRow;
 pub use upload::{UploadRow, UploadState};
 
+use crate::capability::Capability;
 use crate::codec::{CodecError, Format};
 use crate::hash::Hash;
 use crate::stamp::Stamp;
@@ -92,10 +93,13 @@ impl TableId {
         }
     }
 
-    /// The first release (its first two numbers) whose storage nodes know the table. Older ones can't read a message that
-    /// names it.
-    pub fn since(self) -> (u32, u32) {
-        if matches!(self, Self::Settings | Self::AdminToken) { (0, 2) } else { (0, 1) }
+    /// What storage nodes need to know the table. Older ones can't read a message that names it.
+    pub fn capability(self) -> Option<Capability> {
+        match self {
+            Self::Settings => Some(Capability::BucketSettings),
+            Self::AdminToken => Some(Capability::AdminTokens),
+            _ => None,
+        }
     }
 }
 

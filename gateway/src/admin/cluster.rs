@@ -2,6 +2,7 @@
 
 use super::health::{Facts, NodeFacts, assess};
 use super::{Admin, AdminError};
+use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
@@ -12,8 +13,6 @@ use std::time::Duration;
 
 /// For a node's own account of itself.
 const STATUS_DEADLINE: Duration = Duration::from_secs(3);
-/// The first release whose nodes keep and spread the list of forgotten nodes.
-const FORGET_SINCE: (u32, u32) = (0, 3);
 
 impl Admin {
     pub(super) async fn ask_status(&self, node: NodeId) -> Option<NodeStatus> {
@@ -64,13 +63,7 @@ impl Admin {
             Some(NodeState::Down) => {}
             Some(_) => return refuse("it is up and would announce itself again; stop it first"),
         }
-        if let Some((old, version)) = self.membership.cluster().older_than(FORGET_SINCE) {
-            let old = self.name_of(old);
-            let text = format!(
-                "forgetting a node needs release 0.3 on every node, but {old} runs {version}; upgrade it first"
-            );
-            return Err(AdminError::new(StatusCode::NOT_IMPLEMENTED, "NotImplemented", text));
-        }
+        self.gateway.control.require(Capability::ForgetNode)?;
         self.membership.forget(id);
         if !self.membership.round().await {
             return Err(AdminError::unavailable(

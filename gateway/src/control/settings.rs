@@ -1,15 +1,16 @@
 //! Settings of buckets, of whatever kind (`common::schema::setting`): read, written and deleted by one way.
 //!
 //! A bucket's settings are read along with its row and cached as long. Who asks for a setting itself gets it from a quorum.
-//! Storage nodes of release 0.1 know nothing of them: while there is one, none can be written.
+//! A value that some member of the cluster is too old for is refused here, whichever API it came through.
 
 use super::Control;
 use super::known::Settings;
 use super::types::{Bucket, Keeps};
 use crate::error::DomainError;
+use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{Lifecycle, Origin, Setting};
+use hayloft_common::schema::setting::{self, Lifecycle, Origin, Setting};
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,10 +53,33 @@ impl Control {
         self.control_rows::<SettingsRow>().await
     }
 
-    /// Refuses settings while a storage node would not keep them.
-    pub fn check_nodes(&self) -> Result<(), DomainError> {
-        let old = self.rows.store.older_than(TableId::Settings.since());
-        old.map_or(Ok(()), |node| Err(DomainError::OldNode { node }))
+    /// Fails, naming the members to upgrade, unless a capability may be used now.
+    pub fn require(&self, capability: Capability) -> Result<(), DomainError> {
+        Ok(self.rows.store.require(capability)?)
+    }
+
+    /// Fails if [`Control::set_setting`] would refuse this value because of old members. 1 R.
+    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> Result<(), DomainError> {
+        self.require(Capability::BucketSettings)?;
+        let stored = self.read_settings(bucket).await?;
+        self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
+    }
+
+    /// A setting that already needs the capability may still be changed: old gateways are no worse off, and an origin must be
+    /// removable while one of them is connected.
+    fn require_to_replace(
+        &self,
+        stored: &SettingsRow,
+        number: u16,
+        needed: Option<Requirement>,
+    ) -> Result<(), DomainError> {
+        let Some(requirement) = needed else { return Ok(()) };
+        let Err(refusal) = self.rows.store.require(requirement.capability) else { return Ok(()) };
+        let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
+        if in_use.is_some_and(|in_use| in_use.capability == requirement.capability) {
+            return Ok(());
+        }
+        Err(UpgradeRequired { requirement, ..refusal }.into())
     }
 
     /// Writes a setting in its stored form, or deletes it; other gateways follow as what they have cached ages. 2 R.
@@ -65,8 +89,10 @@ impl Control {
         number: u16,
         document: Option<Vec<u8>>,
     ) -> Result<(), DomainError> {
-        self.check_nodes()?;
+        self.require(Capability::BucketSettings)?;
         let known = self.read_settings(bucket).await?;
+        let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
+        self.require_to_replace(&known.row, number, needed)?;
         let mut settings = known.row.clone();
         let document = document.map(Into::into);
         let have = settings.documents.entry(number).or_default();

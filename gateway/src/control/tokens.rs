@@ -5,6 +5,7 @@
 
 use super::Control;
 use crate::error::DomainError;
+use hayloft_common::capability::Capability;
 use hayloft_common::crdt::Lww;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{AdminTokenRow, Row as _, TableId, control_partition_key};
@@ -63,9 +64,7 @@ impl Control {
 
     /// Makes a token; answers it with its text, which nobody can find out later.
     pub async fn create_admin_token(&self, new: TokenChange) -> Result<(AdminTokenRow, String), DomainError> {
-        if let Some(node) = self.rows.store.older_than(TableId::AdminToken.since()) {
-            return Err(DomainError::OldNode { node });
-        }
+        self.require(Capability::AdminTokens)?;
         let (id, secret) =
             (hex::encode(self.rows.env.random_bytes::<12>()), self.rows.env.random_bytes::<32>());
         let (text, stamp) = (hex::encode(secret), self.rows.clock.next());
@@ -114,9 +113,7 @@ impl Control {
 
     /// Ends, on all gateways, the console session of `user` that has this nonce and lasts until `until_secs`.
     pub async fn sign_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<(), DomainError> {
-        if let Some(node) = self.rows.store.older_than(TableId::AdminToken.since()) {
-            return Err(DomainError::OldNode { node });
-        }
+        self.require(Capability::AdminTokens)?;
         // Stamped with the session's end, so that merging keeps the latest end whatever the order of the writes.
         let stamp = Stamp { micros: until_secs.saturating_mul(1_000_000), writer: 0 };
         let row = AdminTokenRow {
@@ -133,7 +130,7 @@ impl Control {
 
     /// Whether [`Control::sign_out`] has ended that session. 1 R, not cached, so that a sign-out takes effect at once.
     pub async fn is_signed_out(&self, user: &str, nonce: u64, until_secs: u64) -> Result<bool, DomainError> {
-        if self.rows.store.older_than(TableId::AdminToken.since()).is_some() {
+        if self.require(Capability::AdminTokens).is_err() {
             return Ok(false);
         }
         let id = sign_out_id(user, nonce).into_bytes();

@@ -7,6 +7,7 @@ use super::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
+use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{Governed, Mark, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
 use hayloft_common::hash::Hash;
@@ -263,9 +264,8 @@ impl Store for ClusterStore {
         self.cluster.layout().partition_of(place).0
     }
 
-    fn older_than(&self, release: (u32, u32)) -> Option<String> {
-        let (node, version) = self.cluster.older_than(release)?;
-        Some(format!("node {} runs {version}", node.short()))
+    fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        self.cluster.require(capability)
     }
 
     async fn write_rows(
@@ -311,7 +311,7 @@ impl Store for ClusterStore {
     fn read_row_early(&self, ask: ReadRow) -> Box<dyn EarlyRow> {
         let place = place_of(&ask.partition_key);
         let asked = Asked::new(&self.cluster, place);
-        let may_be_new = ask.table.since() > (0, 1);
+        let may_be_new = ask.table.capability().is_some();
         let read = fanout::read_early(&self.cluster, place, ask);
         Box::new(Early { asked, read: if may_be_new { read.excusing(holds_none) } else { read } })
     }

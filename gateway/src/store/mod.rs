@@ -14,6 +14,7 @@ mod local;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{Governed, Mark, Wanted};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -159,9 +160,9 @@ pub trait Store: Send + Sync + 'static {
     /// The partition of a place: references to blocks of one partition may travel together.
     fn partition_of(&self, place: &Hash) -> u16;
 
-    /// A storage node whose program is of an earlier release than this one, and its version.
-    fn older_than(&self, _release: (u32, u32)) -> Option<String> {
-        None
+    /// Whether a capability may be used now. A store that is no cluster has no older members.
+    fn require(&self, _capability: Capability) -> Result<(), UpgradeRequired> {
+        Ok(())
     }
 
     /// Writes rows of one partition in one transaction a node.

@@ -63,8 +63,31 @@ pub struct ExchangeReply {
     /// Digest of all that the replier knows. If the asker's is the same, peers and progress are left out.
     #[serde(default, with = "serde_bytes")]
     pub known: Vec<u8>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "Notices::is_empty")]
+    pub notices: Notices,
+}
+
+/// The part of an [`ExchangeReply`] that is usually empty. It is one field because only the last one can be left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notices {
     pub forgotten: Forgotten,
+    /// Those that are connected to the replier itself. They are not passed on, so no report outlives its connection.
+    pub old_gateways: Vec<OldGateway>,
+}
+
+impl Notices {
+    fn is_empty(&self) -> bool {
+        self.forgotten.is_empty() && self.old_gateways.is_empty()
+    }
+}
+
+/// A gateway that speaks an older protocol than the storage node that reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldGateway {
+    pub id: NodeId,
+    pub protocol: u16,
+    /// Its IP address; `None` if it runs on the node's machine.
+    pub address: Option<String>,
 }
 
 /// Merges staged changes into the receiver's, durably, and answers with the merge.

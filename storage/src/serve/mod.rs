@@ -25,7 +25,7 @@ use hayloft_proto::hello::Role;
 use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
-use hayloft_proto::server::{Handler, Incoming};
+use hayloft_proto::server::{Connection, Handler, Incoming};
 use hayloft_proto::trace;
 use std::sync::Arc;
 use std::time::Duration;
@@ -196,5 +196,16 @@ impl Handler for Service {
             trace::follow(&span, context);
         }
         self.dispatch(call).instrument(span).await
+    }
+
+    fn connected(&self, connection: &Connection<'_>) {
+        let Connection { number, peer, peer_role, protocol, from } = *connection;
+        if peer_role == Role::Gateway {
+            self.node.control.cluster.releases().gateway_connected(number, peer, protocol, from);
+        }
+    }
+
+    fn disconnected(&self, number: u64) {
+        self.node.control.cluster.releases().disconnected(number);
     }
 }

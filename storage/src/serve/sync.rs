@@ -10,7 +10,6 @@ use super::{Answer, Request, Service, reply};
 use crate::node::Rows;
 use crate::tables::compare;
 use hayloft_common::layout::Partition;
-use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{
     LeavesReply, MAX_HAVE, MAX_TOTALS, ReadLeaves, ReadTotals, SyncRows, Totals,
@@ -28,10 +27,9 @@ impl Service {
         let totals = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
             let mut sums = Vec::new();
-            let is_known = |table: TableId| cluster.older_than(table.since()).is_none();
             for partition in given {
                 let totals = compare::totals(&*view, partition)?;
-                let known = totals.into_iter().filter(|(table, _)| is_known(*table));
+                let known = totals.into_iter().filter(|(table, _)| cluster.all_know(*table));
                 sums.extend(known.map(|(table, sum)| (table, partition, sum)));
             }
             Ok(sums)

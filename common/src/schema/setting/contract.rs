@@ -1,5 +1,6 @@
 //! What every setting of a bucket is and says.
 
+use crate::capability::Requirement;
 use crate::limits::MAX_SETTING;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -15,6 +16,11 @@ pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// Refuses what is not valid, and what can't be honoured.
     fn check(&self) -> Result<(), Refusal>;
+
+    /// What in this value a gateway of an earlier release would mishandle.
+    fn requirement(&self) -> Option<Requirement> {
+        None
+    }
 }
 
 /// Why a setting is not taken.

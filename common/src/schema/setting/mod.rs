@@ -36,6 +36,7 @@ pub use versioning::VersioningStatus;
 pub use website::{Elsewhere, Protocol};
 
 use super::{Row, RowError, TableId, control_partition_key, rule};
+use crate::capability::Requirement;
 use crate::codec::Format;
 use crate::crdt::{Crdt, LwwMap};
 use crate::id::BucketId;
@@ -78,6 +79,13 @@ pub fn encode<S: Setting>(setting: &S) -> Result<Vec<u8>, Refusal> {
     if json.len() > MAX_SETTING { Err(Refusal::TooLarge { len: json.len() }) } else { Ok(json) }
 }
 
+/// [`Setting::requirement`] of a stored document. `None` also for a number that is no setting's.
+pub fn requirement(number: u16, document: &[u8]) -> Option<Requirement> {
+    let origin = Kind::of::<Origin>();
+    let kind = SETTINGS.iter().chain([&origin]).find(|kind| kind.number == number)?;
+    (kind.requirement)(document)
+}
+
 /// A setting of whatever type.
 pub struct Kind {
     pub number: u16,
@@ -85,6 +93,7 @@ pub struct Kind {
     /// The root element of its document in S3.
     pub element: &'static str,
     read: fn(&mut dyn Deserializer<'_>) -> Result<Vec<u8>, Refusal>,
+    requirement: fn(&[u8]) -> Option<Requirement>,
 }
 
 impl Kind {
@@ -93,7 +102,8 @@ impl Kind {
             let setting = erased_serde::deserialize::<S>(document);
             encode(&setting.map_err(|e| Refusal::Malformed(e.to_string()))?)
         };
-        Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, read }
+        let requirement = |json: &[u8]| serde_json::from_slice::<S>(json).ok()?.requirement();
+        Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, read, requirement }
     }
 
     /// The setting of that name.

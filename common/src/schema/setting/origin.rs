@@ -1,9 +1,10 @@
 //! The S3 bucket from which a bucket is being migrated. It holds a secret, so it has its own admin endpoints and is not shown with the
 //! other settings.
 //!
-//! Optional fields are stored only when they are set. A gateway of release 0.2 refuses an origin that has one, by the field's name.
+//! Optional fields are stored only when they are set. A gateway of release 0.2 cannot read an origin that has one.
 
 use super::{Refusal, Setting};
+use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -72,6 +73,19 @@ impl Setting for Origin {
             _ => Ok(()),
         }
     }
+
+    fn requirement(&self) -> Option<Requirement> {
+        let option = match self {
+            Self { session_token: Some(_), .. } => "a session token",
+            Self { virtual_host: true, .. } => "virtual-host style",
+            Self { ca_certificates: Some(_), .. } => "CA certificates",
+            _ => return None,
+        };
+        Some(Requirement {
+            capability: Capability::OriginOptions,
+            feature: format!("an origin with {option}"),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -91,6 +105,18 @@ mod tests {
         assert_eq!(origin.check(), Ok(()));
         let of_release_0_2 = r#"{"Endpoint":"https://old.example.org","Region":"us-east-1","Bucket":"b","AccessKeyId":"k","SecretAccessKey":"hidden","IsFilled":false,"IsLeft":false}"#;
         assert_eq!(serde_json::to_string(&origin).unwrap(), of_release_0_2);
+        let needs = |origin: &Origin| {
+            let found = super::super::requirement(Origin::NUMBER, &serde_json::to_vec(origin).unwrap());
+            found.map(|requirement| requirement.capability)
+        };
+        assert_eq!(needs(&origin), None);
+        for new in [
+            Origin { session_token: Some("t".into()), ..origin.clone() },
+            Origin { virtual_host: true, ..origin.clone() },
+            Origin { ca_certificates: Some("c".into()), ..origin.clone() },
+        ] {
+            assert_eq!(needs(&new), Some(Capability::OriginOptions));
+        }
         assert!(!format!("{origin:?}").contains("hidden"));
         assert!(Origin { endpoint: "old.example.org".into(), ..origin.clone() }.check().is_err());
         assert!(Origin { bucket: String::new(), ..origin }.check().is_err());

@@ -1,6 +1,7 @@
 //! A bucket's policy. What the language means: [`crate::policy`].
 
 use super::{Refusal, Setting};
+use crate::capability::Requirement;
 use crate::policy::{Policy, PolicyError};
 use serde::{Deserialize, Serialize};
 
@@ -26,5 +27,9 @@ impl Setting for BucketPolicy {
 
     fn check(&self) -> Result<(), Refusal> {
         self.read().map(drop).map_err(|error| Refusal::Policy(error.to_string()))
+    }
+
+    fn requirement(&self) -> Option<Requirement> {
+        self.read().ok()?.requirement()
     }
 }

@@ -4,6 +4,7 @@ use super::facts::{Facts, NodeFacts};
 use super::model::assess;
 use crate::domain::{DomainError, Gateway};
 use crate::http::tls::Tls;
+use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
 use hayloft_proto::admin::{ClusterHealth, StoredData};
@@ -105,6 +106,8 @@ impl Monitor {
         let (ids, peers) = (self.node_ids(), self.membership.peers());
         let now_ms = cluster.env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms());
         let expires = self.tls.as_ref().and_then(|tls| tls.ends_secs());
+        let unavailable =
+            Capability::ALL.iter().filter_map(|capability| cluster.require(*capability).err()).collect();
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (info, poll) = (peers.iter().find(|info| info.id == id), state.polls.get(&id));
@@ -125,6 +128,7 @@ impl Monitor {
             nodes: ids.into_iter().map(node).collect(),
             certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
             stored: state.stored,
+            unavailable,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The health model on made-up facts: each kind of fault, and a comparison with trying every set of lost zones.
 
 use super::*;
+use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     ActiveLayout, ConsistencyMode, Parameters, Partition, Role, ZoneRedundancy, compute,
@@ -74,6 +75,7 @@ fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
         certificate_secs_left: None,
         stored: None,
+        unavailable: Vec::new(),
     }
 }
 
@@ -272,4 +274,18 @@ proptest! {
         prop_assert!(capacity.free_bytes <= capacity.total_bytes);
         prop_assert!(capacity.total_bytes <= 100 * GB * nodes.len() as u64 / copies as u64);
     }
+}
+
+#[test]
+fn an_unfinished_upgrade_is_one_warning_that_names_each_member_once() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    let members = vec![OldMember::Gateway { id: id(7), host: "lyon".into() }];
+    facts.unavailable = [Capability::ExtendedPolicies, Capability::OriginOptions]
+        .map(|capability| UpgradeRequired { requirement: capability.into(), members: members.clone() })
+        .into();
+    let health = assess(&facts);
+    assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
+    let warning = &health.warnings[0];
+    assert_eq!(warning.matches("lyon").count(), 1, "{warning}");
+    assert!(warning.contains("bucket policies") && warning.contains("origins"), "{warning}");
 }

@@ -3,6 +3,7 @@
 use super::capacity::size_of_disks;
 use super::facts::Facts;
 use super::problems::connection;
+use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Partition, Role};
@@ -29,6 +30,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             all.push(format!("{} {}", problem.what, problem.advice));
         }
     }
+    all.extend(upgrade_warning(facts));
     all
 }
 
@@ -44,6 +46,20 @@ fn shared_zone(layout: &Layout) -> Option<String> {
         "The layout keeps several copies of some data in one zone, so that zone's failure can interrupt service. To spread them, run \
          `hayloft layout config --zone-redundancy maximum` and apply it."
             .to_owned()
+    })
+}
+
+fn upgrade_warning(facts: &Facts) -> Option<String> {
+    let members: BTreeSet<_> = facts.unavailable.iter().flat_map(|refusal| &refusal.members).collect();
+    let members: Vec<OldMember> = members.into_iter().cloned().collect();
+    let waiting: Vec<&str> =
+        facts.unavailable.iter().map(|refusal| refusal.requirement.capability.description()).collect();
+    (!members.is_empty()).then(|| {
+        format!(
+            "The upgrade is not finished: {}. Not available until it is: {}.",
+            list_members(&members),
+            waiting.join("; ")
+        )
     })
 }
 

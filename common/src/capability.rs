@@ -1,0 +1,174 @@
+//! Capabilities: what may be used only when all members of the cluster are new enough
+//! (`common/docs/design.md`, "Capabilities").
+
+use crate::id::NodeId;
+use std::fmt;
+
+/// Members that a message names before it counts the rest.
+const MAX_NAMED: usize = 8;
+
+/// The first two numbers of a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Release(pub u32, pub u32);
+
+impl Release {
+    /// The release of a version such as `0.3.1`.
+    pub fn of(version: &str) -> Option<Self> {
+        let mut numbers = version.split('.').map(|number| number.parse().ok());
+        Some(Self(numbers.next()??, numbers.next()??))
+    }
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+/// The members that must understand a capability.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    StorageNodes,
+    /// Gateways, and the storage nodes too: only those of the same release can tell which gateways are older.
+    AllMembers,
+}
+
+macro_rules! capabilities {
+    ($($variant:ident since $release:expr, $scope:ident, $description:literal;)*) => {
+        /// Something that members of earlier releases would mishandle.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Capability {
+            $(#[doc = $description] $variant,)*
+        }
+
+        impl Capability {
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// The release that brought it.
+            pub fn since(self) -> Release {
+                match self { $(Self::$variant => $release,)* }
+            }
+
+            pub fn scope(self) -> Scope {
+                match self { $(Self::$variant => Scope::$scope,)* }
+            }
+
+            /// A noun phrase for messages.
+            pub fn description(self) -> &'static str {
+                match self { $(Self::$variant => $description,)* }
+            }
+        }
+    };
+}
+
+capabilities! {
+    BucketSettings since Release(0, 2), StorageNodes, "bucket settings";
+    AdminTokens since Release(0, 2), StorageNodes, "admin tokens and console sign-outs";
+    ForgetNode since Release(0, 3), StorageNodes, "`hayloft node forget`";
+    ExtendedPolicies since Release(0, 3), AllMembers,
+        "new actions, condition keys and principals in bucket policies";
+    OriginOptions since Release(0, 3), AllMembers,
+        "origins with a session token, virtual-host style or CA certificates";
+}
+
+/// One use of a capability.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Requirement {
+    pub capability: Capability,
+    /// What needs it, as a noun phrase: "the condition key `s3:TlsVersion`".
+    pub feature: String,
+}
+
+impl From<Capability> for Requirement {
+    fn from(capability: Capability) -> Self {
+        Self { capability, feature: capability.description().to_owned() }
+    }
+}
+
+/// A member that must be upgraded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OldMember {
+    Node {
+        id: NodeId,
+        host: String,
+        version: String,
+    },
+    /// Gateways do not announce a version.
+    Gateway {
+        id: NodeId,
+        host: String,
+    },
+}
+
+impl fmt::Display for OldMember {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node { id, host, version } => write!(f, "node {} runs {version} on {host}", id.short()),
+            Self::Gateway { id, host } => {
+                write!(f, "gateway {} runs an earlier release on {host}", id.short())
+            }
+        }
+    }
+}
+
+/// Lists members for a message.
+pub fn list_members(members: &[OldMember]) -> String {
+    let mut named: Vec<String> = members.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+    if members.len() > MAX_NAMED {
+        named.push(format!("and {} more", members.len() - MAX_NAMED));
+    }
+    named.join(", ")
+}
+
+/// A capability cannot be used until these members are upgraded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} cannot be used yet, because every {} must run release {} or later: {}. Finish the upgrade first",
+    .requirement.feature,
+    match .requirement.capability.scope() {
+        Scope::StorageNodes => "storage node",
+        Scope::AllMembers => "storage node and gateway",
+    },
+    .requirement.capability.since(),
+    list_members(.members)
+)]
+pub struct UpgradeRequired {
+    pub requirement: Requirement,
+    /// Never empty.
+    pub members: Vec<OldMember>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_are_compared_by_their_first_two_numbers() {
+        for (version, release) in
+            [("0.1.7", Some((0, 1))), ("0.10.0-rc.1", Some((0, 10))), ("2", None), ("test", None), ("", None)]
+        {
+            assert_eq!(
+                Release::of(version),
+                release.map(|(major, minor)| Release(major, minor)),
+                "{version}"
+            );
+        }
+        assert!(Release::of("0.9.9") < Release::of("0.10.0"));
+    }
+
+    #[test]
+    fn this_release_has_every_capability() {
+        for capability in Capability::ALL {
+            assert!(Some(capability.since()) <= Release::of(env!("CARGO_PKG_VERSION")), "{capability:?}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_feature_the_release_and_a_bounded_number_of_members() {
+        let gateway = |n| OldMember::Gateway { id: NodeId([n; 32]), host: format!("host{n}") };
+        let requirement = Requirement { capability: Capability::OriginOptions, feature: "a token".into() };
+        let text = UpgradeRequired { requirement, members: (0..10).map(gateway).collect() }.to_string();
+        let start = "a token cannot be used yet, because every storage node and gateway must run release 0.3";
+        assert!(text.starts_with(start) && text.contains("on host7, and 2 more."), "{text}");
+    }
+}

@@ -1,0 +1,194 @@
+//! Which releases the members of the cluster run, and so which capabilities may be used
+//! (`common/docs/design.md`, "Capabilities").
+
+use crate::message::membership::{OldGateway, PeerInfo};
+use hayloft_common::capability::{Capability, OldMember, Release, Scope};
+use hayloft_common::id::NodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// The first release that speaks each protocol version. A release that brings a capability for gateways raises the protocol,
+/// because that number is all that a gateway tells of itself.
+const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3))];
+
+/// Whether every program that speaks this protocol is of `release` or later.
+fn implies(protocol: u16, release: Release) -> bool {
+    PROTOCOLS.iter().any(|(version, first)| *version <= protocol && *first >= release)
+}
+
+/// What one member knows of the others' releases. It is kept in memory only.
+#[derive(Default)]
+pub struct Releases(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    nodes: BTreeMap<NodeId, Node>,
+    /// On a storage node: the old gateways that are connected to it, by the number of the connection.
+    connected: BTreeMap<u64, OldGateway>,
+    /// What each storage node said of those in its last answer.
+    reported: BTreeMap<NodeId, Vec<OldGateway>>,
+}
+
+struct Node {
+    host: String,
+    version: String,
+    release: Option<Release>,
+}
+
+impl Releases {
+    pub(crate) fn note_node(&self, info: &PeerInfo) {
+        let (host, version) = (info.hostname.clone(), info.program.clone());
+        self.0.lock().nodes.insert(info.id, Node { host, release: Release::of(&version), version });
+    }
+
+    /// Records a gateway's connection to this storage node, from the address `from`.
+    pub fn gateway_connected(&self, connection: u64, id: NodeId, protocol: u16, from: &str) {
+        if protocol < crate::PROTOCOL_MAX {
+            let ip = from.parse::<SocketAddr>().ok().map(|from| from.ip().to_canonical());
+            let address = ip.filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string());
+            self.0.lock().connected.insert(connection, OldGateway { id, protocol, address });
+        }
+    }
+
+    /// Records the end of any connection to this storage node.
+    pub fn disconnected(&self, connection: u64) {
+        self.0.lock().connected.remove(&connection);
+    }
+
+    /// The old gateways that are connected to this storage node, each once.
+    pub(crate) fn connected_gateways(&self) -> Vec<OldGateway> {
+        let state = self.0.lock();
+        let by_id: BTreeMap<NodeId, &OldGateway> =
+            state.connected.values().map(|old| (old.id, old)).collect();
+        by_id.into_values().cloned().collect()
+    }
+
+    /// Replaces what `node` has reported.
+    pub(crate) fn note_gateways(&self, node: NodeId, gateways: Vec<OldGateway>) {
+        let reported = &mut self.0.lock().reported;
+        if gateways.is_empty() {
+            reported.remove(&node);
+        } else {
+            reported.insert(node, gateways);
+        }
+    }
+
+    /// The members that are known to lack a capability. Only storage nodes with a role count; `local` is this member.
+    pub(crate) fn lacking(
+        &self,
+        capability: Capability,
+        local: NodeId,
+        has_role: impl Fn(NodeId) -> bool,
+    ) -> Vec<OldMember> {
+        let (state, since) = (self.0.lock(), capability.since());
+        let mut members = Vec::new();
+        for (id, node) in &state.nodes {
+            if node.release.is_some_and(|release| release < since) && has_role(*id) {
+                members.push(OldMember::Node {
+                    id: *id,
+                    host: node.host.clone(),
+                    version: node.version.clone(),
+                });
+            }
+        }
+        if capability.scope() == Scope::AllMembers {
+            let reported = state.reported.iter().flat_map(|(node, all)| all.iter().map(|old| (*node, old)));
+            let mut hosts = BTreeMap::new();
+            for (node, old) in state.connected.values().map(|old| (local, old)).chain(reported) {
+                if implies(old.protocol, since) {
+                    continue;
+                }
+                // A node on the gateway's own machine knows its name, which is better than an address.
+                if let Some(address) = &old.address {
+                    hosts.entry(old.id).or_insert_with(|| address.clone());
+                } else {
+                    let host = state.nodes.get(&node).map(|node| node.host.clone());
+                    hosts.insert(
+                        old.id,
+                        host.unwrap_or_else(|| format!("the machine of node {}", node.short())),
+                    );
+                }
+            }
+            members.extend(hosts.into_iter().map(|(id, host)| OldMember::Gateway { id, host }));
+        }
+        members
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCAL: NodeId = NodeId([0; 32]);
+    const GATEWAY: NodeId = NodeId([9; 32]);
+
+    fn node(releases: &Releases, n: u8, version: &str) -> NodeId {
+        let (id, hostname, program) = (NodeId([n; 32]), format!("host{n}"), version.to_owned());
+        releases.note_node(&PeerInfo { id, addresses: Vec::new(), hostname, program, incarnation: 1 });
+        id
+    }
+
+    fn lacking(releases: &Releases, capability: Capability) -> Vec<OldMember> {
+        releases.lacking(capability, LOCAL, |_| true)
+    }
+
+    #[test]
+    fn every_capability_of_gateways_begins_with_a_protocol() {
+        assert_eq!(PROTOCOLS.last().unwrap().0, crate::PROTOCOL_MAX);
+        for capability in Capability::ALL.iter().filter(|capability| capability.scope() == Scope::AllMembers)
+        {
+            assert!(PROTOCOLS.iter().any(|(_, first)| *first == capability.since()), "{capability:?}");
+        }
+    }
+
+    #[test]
+    fn only_nodes_that_have_a_role_and_are_known_to_be_old_block() {
+        let releases = Releases::default();
+        assert!(Capability::ALL.iter().all(|capability| lacking(&releases, *capability).is_empty()));
+        node(&releases, 1, "0.3.0");
+        node(&releases, 2, "unknown");
+        let id = node(&releases, 3, "0.2.1");
+        let old = [OldMember::Node { id, host: "host3".into(), version: "0.2.1".into() }];
+        assert_eq!(lacking(&releases, Capability::BucketSettings), []);
+        assert_eq!(lacking(&releases, Capability::ForgetNode), old);
+        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), old);
+        assert_eq!(releases.lacking(Capability::ForgetNode, LOCAL, |node| node != id), []);
+        node(&releases, 3, "0.3.0");
+        assert_eq!(lacking(&releases, Capability::ForgetNode), []);
+    }
+
+    #[test]
+    fn an_old_gateway_blocks_until_its_last_connection_ends() {
+        let releases = Releases::default();
+        releases.gateway_connected(0, NodeId([8; 32]), crate::PROTOCOL_MAX, "192.0.2.8:1");
+        releases.gateway_connected(1, GATEWAY, 1, "192.0.2.9:1");
+        releases.gateway_connected(2, GATEWAY, 1, "[::ffff:192.0.2.9]:2");
+        assert_eq!(releases.connected_gateways().len(), 1);
+        assert_eq!(lacking(&releases, Capability::ForgetNode), []);
+        for connection in [1, 2] {
+            let old = OldMember::Gateway { id: GATEWAY, host: "192.0.2.9".into() };
+            assert_eq!(lacking(&releases, Capability::OriginOptions), [old]);
+            releases.disconnected(connection);
+        }
+        assert_eq!(lacking(&releases, Capability::OriginOptions), []);
+    }
+
+    #[test]
+    fn a_gateway_that_several_nodes_report_is_named_once_by_its_host() {
+        let releases = Releases::default();
+        let seen =
+            |address: Option<&str>| OldGateway { id: GATEWAY, protocol: 1, address: address.map(Into::into) };
+        let nodes = [1, 2, 3].map(|n| node(&releases, n, "0.3.0"));
+        for (id, address) in nodes.into_iter().zip([Some("192.0.2.2"), None, Some("192.0.2.2")]) {
+            releases.note_gateways(id, vec![seen(address)]);
+        }
+        let old = OldMember::Gateway { id: GATEWAY, host: "host2".into() };
+        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), [old]);
+        for id in nodes {
+            assert_eq!(lacking(&releases, Capability::ExtendedPolicies).len(), 1);
+            releases.note_gateways(id, Vec::new());
+        }
+        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), []);
+    }
+}
