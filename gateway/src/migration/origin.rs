@@ -67,6 +67,7 @@ pub async fn set(
     origin: Origin,
     dry_run: bool,
 ) -> Result<BucketOrigin, MigrationError> {
+    gateway.control.require_for(bucket.id(), &origin).await?;
     let remote = gateway.overlay.connect(&origin)?;
     // Before any object is read: a bucket that is its own origin would pass each request to itself forever.
     if remote.hayloft_bucket_id().await? == Some(bucket.id().to_string()) {

@@ -319,7 +319,7 @@ async fn look_up(
                 continue;
             };
             // Who can't be asked about it may hold something newer.
-            if node.control.cluster.older_than(table.since()).is_some() {
+            if !node.control.cluster.all_know(table) {
                 continue;
             }
             // Pollers that were away must find it.

@@ -7,6 +7,7 @@ use crate::http::date;
 use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::{self, XmlWriter};
+use hayloft_common::capability::Capability;
 use hayloft_common::schema::setting::{
     AccessList, Acl, ObjectOwnership, OwnershipControls, Setting, Tagging, encode,
 };
@@ -58,7 +59,7 @@ pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
         (initial_settings(&cx, cx.bucket_configuration()).await?, lock::is_wanted(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
     if !settings.is_empty() {
-        control.check_nodes()?;
+        control.require(Capability::BucketSettings)?;
     }
     match control.create_bucket_as(&request.key()?.id, &request.bucket).await {
         Ok(bucket) => {

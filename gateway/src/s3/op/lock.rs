@@ -10,6 +10,7 @@ use crate::s3::actions::Document;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::object_lock::of_request;
 use crate::s3::xml::XmlWriter;
+use hayloft_common::capability::Capability;
 use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::{
     Enabled, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
@@ -34,7 +35,7 @@ pub(in crate::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucket>) -
 pub(super) fn is_wanted(cx: &Context) -> S3Result<bool> {
     let wanted = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if wanted {
-        cx.gateway.control.check_nodes()?;
+        cx.gateway.control.require(Capability::BucketSettings)?;
     }
     Ok(wanted)
 }

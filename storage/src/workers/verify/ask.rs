@@ -341,7 +341,7 @@ async fn differing_tables(
     let theirs: BTreeMap<TableId, RowSum> =
         theirs.totals.into_iter().map(|(table, _, sum)| (table, sum)).collect();
     let of = |sums: &BTreeMap<TableId, RowSum>, table| sums.get(&table).copied().unwrap_or_default();
-    let compared = |table: &TableId| node.control.cluster.older_than(table.since()).is_none();
+    let compared = |table: &TableId| node.control.cluster.all_know(*table);
     let differs = |table: &TableId| of(&ours, *table) != of(&theirs, *table);
     Ok(TableId::ALL.into_iter().filter(|table| compared(table) && differs(table)).collect())
 }
