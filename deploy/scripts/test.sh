@@ -24,6 +24,8 @@ cargo_options=(--profile quick --workspace --no-default-features --locked)
 export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/scripts/rustc.sh
 # Hundreds of daemons are started. Their random numbers are seeded by the kernel alone, without timing the processor for 70 ms each.
 export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+proxies=$PWD/target/proxies
+PATH=$PATH:$proxies/usr/sbin:$proxies/usr/bin
 
 step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
 
@@ -54,6 +56,20 @@ make_venv() {
     [ -x .venv/bin/python ] || $python -m venv .venv
 }
 
+# nginx and Caddy, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.
+unpack_proxies() {
+    local tool
+    command -v apt-get >/dev/null || return 0
+    mkdir -p "$proxies"
+    for tool in nginx caddy; do
+        command -v $tool >/dev/null && continue
+        # Without root, the package lists cannot be refreshed.
+        [ "$(id -u)" != 0 ] || apt-get update -qq
+        (cd "$proxies" && apt-get download -qq $tool && dpkg-deb --extract "$tool"_*.deb . && rm "$tool"_*.deb) ||
+            echo "cannot download $tool, so its example in the manual is not tested" >&2
+    done
+}
+
 client_tools() {
     step "tools of the client tests"
     local missing=()
@@ -70,6 +86,7 @@ client_tools() {
             exit 1
         fi
     fi
+    unpack_proxies
     make_venv
     .venv/bin/pip install --quiet --disable-pip-version-check -r loadtest/clients/requirements.txt
     .venv/bin/ruff check --no-cache

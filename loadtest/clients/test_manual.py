@@ -22,8 +22,7 @@ from manual_pages import PageError
 
 DOCS = ROOT / "deploy/docs"
 SUPPORT = pathlib.Path(__file__).resolve().parent / "manual"
-NOT_COVERED = {"moving-in.md", "migration.md"}
-PAGES = [ROOT / "README.md", *sorted(page for page in DOCS.glob("*.md") if page.name not in NOT_COVERED)]
+PAGES = [ROOT / "README.md", *sorted(DOCS.glob("*.md"))]
 OPTIONAL_TOOLS = ["nginx", "caddy"]
 
 Sandbox = Callable[[str], subprocess.CompletedProcess[str]]
@@ -145,7 +144,7 @@ def test_links_into_and_out_of_the_manual_resolve() -> None:
     for page in {*PAGES, *ROOT.glob("*/README.md"), *ROOT.glob("*/docs/*.md"), *ROOT.glob("deploy/*/README.md")}:
         for path, anchor in manual_pages.links(page.read_text()):
             target = (page.parent / path).resolve() if path else page
-            if target.name in NOT_COVERED or not (page in PAGES or target in PAGES):
+            if not (page in PAGES or target in PAGES):
                 continue
             if not target.exists() or (anchor and anchor not in manual_pages.anchors(target)):
                 broken.append(f"{name(page)}: {path}#{anchor}")

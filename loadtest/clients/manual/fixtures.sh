@@ -23,9 +23,6 @@ program sudo '[ "$1" = -u ] && shift 2; exec env "$@"'
 program systemctl "exec '$PYTHON' '$REPOSITORY/loadtest/clients/manual/systemctl.py' \"\$@\""
 program aws "exec '$PYTHON' -m awscli \"\$@\""
 program ssh '[ "$1" = paris ] && shift && exec "$@"'
-# Only `jq -r .FIELD FILE`, where jq is not installed.
-command -v jq >/dev/null ||
-    program jq '[ "$1" = -r ] && exec "$PYTHON" -Sc "import json; print(json.load(open(\"$3\"))[\"${2#.}\"])"'
 
 # Repeats a command until it succeeds.
 eventually() {
@@ -99,6 +96,9 @@ machines() {
     for name; do eventually is_up "$name"; done
 }
 is_up() { admin status | json "any(node['isUp'] and '$1' in (node.get('hostname'), node['id']) for node in j['nodes'])"; }
+is_down() {
+    admin status | json "any(node.get('hostname') == '$1' and {'id': node['id'], 'state': 'down'} in j['health']['nodes'] for node in j['nodes'])"
+}
 
 # cluster [NAME]...: a working cluster of paris and these machines, with the bucket `photos` and the key `laptop` that owns it.
 cluster() {
@@ -109,7 +109,7 @@ cluster() {
     # In the background, because a gateway waits ten seconds for a layout before it reports that it is ready.
     systemctl start hayloft-storage hayloft-gateway &
     local starting=$!
-    export HAYLOFT_ADMIN_TOKEN_FILE=/etc/hayloft/admin_token AWS_ENDPOINT_URL=http://127.0.0.1:3900 AWS_DEFAULT_REGION=hayloft
+    export AWS_ENDPOINT_URL=http://127.0.0.1:3900 AWS_DEFAULT_REGION=hayloft
     machines "$@"
     hayloft layout first --nodes $(($# + 1)) --capacity 1T >/dev/null
     wait $starting
@@ -151,6 +151,35 @@ certificate() {
         -addext subjectAltName=DNS:s3.example.org -keyout $directory/privkey.pem -out $directory/fullchain.pem 2>/dev/null
     export RENEWED_LINEAGE=$directory CURL_CA_BUNDLE=$directory/fullchain.pem
 }
+
+# A cluster without the bucket `photos`, and the store https://old.example.org that has it. That store is a second gateway of
+# the same cluster, with a key to which the bucket `old-photos` is known as `photos`.
+old_store() {
+    # The sandbox's only trusted certificate, in place before the first gateway starts.
+    mount -t tmpfs certificates /etc/ssl/certs
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=old.example.org \
+        -addext subjectAltName=DNS:old.example.org -addext basicConstraints=CA:FALSE \
+        -keyout /run/old.key -out /etc/ssl/certs/ca-certificates.crt 2>/dev/null
+    echo '127.0.0.1 old.example.org' >>/etc/hosts
+    cluster
+    put photos/cat.jpg
+    hayloft bucket alias photos old-photos
+    hayloft bucket unalias photos
+    hayloft key create old >/dev/null
+    hayloft bucket allow old-photos --read --write --owner --key old
+    hayloft bucket alias old-photos photos --local old
+    read -r OLD_KEY_ID OLD_SECRET < <(use_key old; echo "$AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY")
+    cat >/run/old.toml <<TOML
+storage_peers = ["127.0.0.1:3901"]
+rpc_secret_file = "/etc/hayloft/rpc_secret"
+s3_api = { api_bind_addr = "127.0.0.1:443", tls_cert = "/etc/ssl/certs/ca-certificates.crt", tls_key = "/run/old.key" }
+admin.api_bind_addr = "127.0.0.1:3913"
+TOML
+    hayloft-gateway --config /run/old.toml >/var/log/old.log 2>&1 &
+    disown
+    eventually curl -fsS http://127.0.0.1:3913/health
+}
+is_filled() { admin bucket origin status "$1" | json "j['filled']"; }
 
 # A TLS handshake with the signature algorithms that browsers offer. Ed25519 is not among them.
 browser_connects() {
