@@ -17,6 +17,7 @@ pub mod env;
 pub mod file;
 pub mod hash;
 pub mod id;
+mod json_schema;
 pub mod k2v;
 pub mod layout;
 pub mod limits;

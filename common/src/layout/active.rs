@@ -26,8 +26,9 @@ pub const MAX_QUEUED: usize = 8;
 const MAX_ENCODED: usize = 3 << 20;
 
 /// How far the change to the current layout has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "LayoutPhase")]
 pub enum Phase {
     /// Only the current layout counts.
     Stable,

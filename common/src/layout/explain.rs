@@ -22,9 +22,12 @@ pub struct Explanation {
 }
 
 /// The numbers of a layout, as the admin interface shows them. Sizes and capacities in bytes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[schemars(rename = "LayoutStatistics")]
 pub struct Statistics {
+    /// Omitted by ApplyClusterLayout with `extended=false`.
+    #[schemars(with = "Option<usize>")]
     pub replication_factor: usize,
     /// Different zones that every partition touches.
     pub effective_zone_redundancy: usize,
@@ -46,7 +49,7 @@ pub struct Statistics {
 }
 
 /// The numbers of one zone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneStatistics {
     pub name: String,
@@ -60,7 +63,7 @@ pub struct ZoneStatistics {
 }
 
 /// The numbers of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatistics {
     pub id: NodeId,

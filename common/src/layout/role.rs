@@ -15,7 +15,7 @@ pub struct Role {
 }
 
 /// In how many zones the copies of a partition must lie.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ZoneRedundancy {
     /// In as many as there are, up to the replication factor.

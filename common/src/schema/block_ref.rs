@@ -24,7 +24,7 @@ pub struct BlockRefRow {
 }
 
 /// The row that decides whether a version lives.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum BlockOwner {
     Object { bucket: BucketId, shard: u16, key: String },
     Part { bucket: BucketId, shard: u16, key: String, upload: UploadId, number: u16 },

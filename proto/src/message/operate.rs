@@ -158,7 +158,7 @@ pub struct SnapshotTaken {
 pub struct ReadFindings {}
 
 /// Counts by kind of finding. *Pending* is what a worker is known to have queued: it goes away by itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Findings {
     /// Rises with each verification that was begun.
     pub round: u64,
