@@ -1,16 +1,18 @@
 //! JSON of the admin interface, version 2: what gateways serve and `hayloft` calls.
 //!
 //! Names and shapes are those that consoles, Terraform providers and operators of this field already speak;
-//! fields of our own are marked *ours* and may be left out by clients. Unknown fields are ignored in both
-//! directions, so that old and new programs understand each other. Dates are RFC 3339 texts, sizes bytes.
+//! fields of our own are marked *extension* and may be left out by clients. Dates are RFC 3339 texts, sizes bytes.
+//! The comments on these types are published in the OpenAPI document (see [`openapi`]).
 
 mod access;
 mod event;
 mod health;
 mod layout;
 mod object;
+pub mod openapi;
 mod operate;
 mod origin;
+mod statistics;
 mod token;
 
 pub use access::*;
@@ -21,7 +23,9 @@ pub use layout::*;
 pub use object::*;
 pub use operate::*;
 pub use origin::*;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use statistics::*;
 use std::collections::BTreeMap;
 pub use token::*;
 
@@ -125,8 +129,8 @@ impl Endpoint {
     }
 }
 
-/// The body of every answer with a status of 400 or more.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The body of every response with a status of 400 or more.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ErrorBody {
     /// For programs, such as `NoSuchBucket`.
     pub code: String,
@@ -140,18 +144,18 @@ pub struct ErrorBody {
 
 // ---- Cluster ----
 
-/// Answer of GetClusterStatus.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetClusterStatus.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterStatus {
-    /// Of the applied layout; 0 before the first.
+    /// The version of the applied layout; 0 before the first.
     pub layout_version: u64,
     /// Every node that is known or has a role, in order of id.
     pub nodes: Vec<Node>,
 }
 
 /// A storage node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Node {
     pub id: NodeId,
@@ -166,28 +170,29 @@ pub struct Node {
     /// The node's version, under the field name that consoles read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub garage_version: Option<String>,
-    /// If it is down, and was ever seen.
+    /// Present if the node is down and was seen before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_secs_ago: Option<u64>,
-    /// In the applied layout.
+    /// Its role in the applied layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_partition: Option<DiskSpace>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_partition: Option<DiskSpace>,
-    /// Blocks that it still has to fetch, and how long that takes at the present rate.
+    /// Blocks that it still has to fetch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_queue_len: Option<u64>,
+    /// *Extension*: the estimated time to fetch them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_secs_left: Option<u64>,
-    /// *Ours*: the disks with its blocks.
+    /// *Extension*: the disks with its blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
 }
 
 /// A disk of a storage node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Disk {
     pub path: String,
     pub available: u64,
@@ -198,7 +203,7 @@ pub struct Disk {
 }
 
 /// The role of a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRole {
     pub zone: String,
     /// `null` for a gateway.
@@ -207,8 +212,8 @@ pub struct NodeRole {
     pub tags: Vec<String>,
 }
 
-/// Bytes of a file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The size and free space of a file system, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskSpace {
     pub available: u64,
     pub total: u64,
@@ -217,7 +222,7 @@ pub struct DiskSpace {
 // ---- Keys ----
 
 /// An entry of ListKeys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyListItem {
     pub id: String,
@@ -230,12 +235,12 @@ pub struct KeyListItem {
     pub expiration: Option<String>,
 }
 
-/// Answer of GetKeyInfo, CreateKey, ImportKey and UpdateKey.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetKeyInfo, CreateKey, ImportKey and UpdateKey.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyInfo {
     pub access_key_id: String,
-    /// On creation, or when asked for.
+    /// Present on creation, or with `showSecretKey=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_access_key: Option<String>,
     pub name: String,
@@ -247,7 +252,7 @@ pub struct KeyInfo {
     pub expired: bool,
     pub permissions: KeyPermissions,
     pub buckets: Vec<KeyBucket>,
-    /// *Ours*: every bucket in which it has access or rights, if asked for (`?access=true`).
+    /// *Extension*: every bucket in which it has access or rights, if asked for (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<Vec<AccessToBucket>>,
 }
@@ -263,14 +268,14 @@ impl std::fmt::Debug for KeyInfo {
 }
 
 /// What a key may do beyond its buckets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyPermissions {
     pub create_bucket: bool,
 }
 
-/// A bucket that a key has rights on or names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A bucket on which a key has rights or a local alias.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyBucket {
     pub id: BucketId,
@@ -279,8 +284,8 @@ pub struct KeyBucket {
     pub permissions: BucketPermissions,
 }
 
-/// What a key may do with a bucket. In AllowBucketKey and DenyBucketKey only flags that are true act.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a key may do with a bucket. In AllowBucketKey and DenyBucketKey only flags that are true have an effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct BucketPermissions {
     pub read: bool,
@@ -289,7 +294,7 @@ pub struct BucketPermissions {
 }
 
 /// Request of CreateKey and UpdateKey (which takes `?id=`).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeySettings {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -301,13 +306,13 @@ pub struct KeySettings {
     /// Flags that are true are granted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub allow: Option<KeyPermissions>,
-    /// Flags that are true are taken away.
+    /// Flags that are true are revoked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deny: Option<KeyPermissions>,
 }
 
 /// Request of ImportKey.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportKey {
     pub access_key_id: String,
@@ -326,39 +331,39 @@ impl std::fmt::Debug for ImportKey {
 // ---- Buckets ----
 
 /// An entry of ListBuckets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketListItem {
     pub id: BucketId,
     pub created: String,
     pub global_aliases: Vec<String>,
     pub local_aliases: Vec<LocalAlias>,
-    /// *Ours*: how much it holds and may hold, if asked for (`?sizes=true`).
+    /// *Extension*: how much it holds and may hold, if asked for (`?sizes=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<BucketSize>,
-    /// *Ours*: if asked for (`?access=true`).
+    /// *Extension*: if asked for (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<BucketProperties>,
 }
 
 /// What a bucket holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BucketSize {
     pub objects: u64,
     pub bytes: u64,
     pub quotas: Quotas,
 }
 
-/// A name that only one key sees.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A bucket name that only one key can use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalAlias {
     pub access_key_id: String,
     pub alias: String,
 }
 
-/// Answer of GetBucketInfo, CreateBucket, UpdateBucket, the alias endpoints and the right endpoints.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Response of GetBucketInfo, CreateBucket, UpdateBucket, the alias endpoints and the permission endpoints.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketInfo {
     pub id: BucketId,
@@ -375,19 +380,19 @@ pub struct BucketInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle_rules: Option<Vec<serde_json::Value>>,
     pub quotas: Quotas,
-    /// *Ours*: what one read has shown, every later one shows too.
+    /// *Extension*: a read never returns older data than an earlier read.
     #[serde(default)]
     pub monotonic_reads: bool,
-    /// *Ours*: settings that are set, by the names of their query parameters in S3, with the elements of S3's XML as fields.
+    /// *Extension*: settings that are set, by the names of their query parameters in S3, with the elements of S3's XML as fields.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
-    /// *Ours*: if asked for (`?access=true`).
+    /// *Extension*: if asked for (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<BucketAccess>,
-    /// *Ours*: K2V items and the bytes of their values; `null` if too few nodes answer.
+    /// *Extension*: K2V items and the bytes of their values; `null` if too few nodes answer.
     #[serde(default)]
     pub items: Option<u64>,
-    /// *Ours*.
+    /// *Extension*.
     #[serde(default)]
     pub item_bytes: Option<u64>,
     /// *Ours.* The bucket is being migrated from another store: see GetBucketOrigin.
@@ -401,8 +406,8 @@ pub struct BucketInfo {
     pub unfinished_multipart_upload_bytes: u64,
 }
 
-/// A key with rights on a bucket, or a name for it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A key with rights on a bucket, or a local alias for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketKey {
     pub access_key_id: String,
@@ -411,8 +416,8 @@ pub struct BucketKey {
     pub bucket_local_aliases: Vec<String>,
 }
 
-/// A bucket as a website.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// A bucket's website configuration.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WebsiteConfig {
     pub index_document: String,
@@ -424,7 +429,7 @@ pub struct WebsiteConfig {
 }
 
 /// Part of UpdateBucket.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WebsiteAccess {
     pub enabled: bool,
@@ -437,7 +442,7 @@ pub struct WebsiteAccess {
 }
 
 /// The most that a bucket may hold, objects and K2V items together; `null` is no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Quotas {
     pub max_size: Option<u64>,
@@ -445,7 +450,7 @@ pub struct Quotas {
 }
 
 /// Request of CreateBucket.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CreateBucket {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -455,7 +460,7 @@ pub struct CreateBucket {
 }
 
 /// A local alias for a new bucket, and rights for its key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateBucketLocalAlias {
     pub access_key_id: String,
@@ -464,11 +469,11 @@ pub struct CreateBucketLocalAlias {
     pub allow: BucketPermissions,
 }
 
-/// Request of UpdateBucket, which takes `?id=`; what is left out stays as it is.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// Request of UpdateBucket, which takes `?id=`; omitted fields stay unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateBucket {
-    /// Whether everybody may see the bucket as a website.
+    /// Whether the bucket is served as a public website.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub website_access: Option<WebsiteAccess>,
     /// As in [`BucketInfo`]; an empty list deletes them.
@@ -476,19 +481,19 @@ pub struct UpdateBucket {
     pub cors_rules: Option<Vec<serde_json::Value>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifecycle_rules: Option<Vec<serde_json::Value>>,
-    /// Both limits anew: one that is left out is taken away.
+    /// Replaces both limits. An omitted limit is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quotas: Option<Quotas>,
-    /// *Ours*.
+    /// *Extension*.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monotonic_reads: Option<bool>,
-    /// *Ours*: as in [`BucketInfo`]; `null` deletes a setting.
+    /// *Extension*: as in [`BucketInfo`]; `null` deletes a setting.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
 }
 
 /// Request of AddBucketAlias and RemoveBucketAlias: `globalAlias`, or `accessKeyId` and `localAlias`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketAlias {
     pub bucket_id: BucketId,
@@ -497,7 +502,7 @@ pub struct BucketAlias {
 }
 
 /// A name of a bucket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Alias {
     #[serde(rename_all = "camelCase")]
@@ -507,7 +512,7 @@ pub enum Alias {
 }
 
 /// Request of AllowBucketKey and DenyBucketKey.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketKeyPermissions {
     pub bucket_id: BucketId,

@@ -1,11 +1,12 @@
-//! Effective access (*ours*): what key rights, policy and ACL allow when taken together. GetBucketInfo, ListBuckets and
+//! Effective access (*extension*): what key rights, policy and ACL allow when taken together. GetBucketInfo, ListBuckets and
 //! GetKeyInfo include it if called with `?access=true`.
 
 use hayloft_common::id::BucketId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// How exposed a bucket is, and how well it guards against deletion.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BucketProperties {
     /// Anonymous callers have some access, possibly only to a prefix or under conditions.
@@ -26,7 +27,7 @@ pub struct BucketProperties {
     pub error: Option<String>,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum FeatureState {
     #[default]
@@ -36,7 +37,7 @@ pub enum FeatureState {
 }
 
 /// Who can use a bucket.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct BucketAccess {
     #[serde(flatten)]
@@ -47,7 +48,7 @@ pub struct BucketAccess {
     pub keys: Vec<AccessOfKey>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessOfKey {
     pub access_key_id: String,
@@ -57,7 +58,7 @@ pub struct AccessOfKey {
 }
 
 /// What a key can do in one bucket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessToBucket {
     pub id: BucketId,
@@ -68,7 +69,7 @@ pub struct AccessToBucket {
 }
 
 /// What one caller can do in one bucket.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EffectiveAccess {
     pub grants: Vec<AccessGrant>,
@@ -77,7 +78,7 @@ pub struct EffectiveAccess {
 }
 
 /// One kind of operation that is allowed on some objects.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessGrant {
     /// `read`, `list`, `write` or `delete`. Operations on versions and K2V items, such as `read versions`, appear only where
@@ -98,7 +99,7 @@ pub struct AccessGrant {
     pub source: AccessSource,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AccessSource {
     KeyRights,

@@ -1,17 +1,18 @@
-//! What happened in the cluster, and who changed what (*ours*).
+//! What happened in the cluster, and who changed what (*extension*).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Answer of ListEvents, which takes `?limit=` and `?before=`; the newest first. They are kept for 30 days.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of ListEvents, which takes `?limit=` and `?before=`; the newest first. They are kept for 30 days.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EventList {
     pub events: Vec<Event>,
-    /// There are older ones: ask again with this as `before`.
+    /// Present if there are older events. Pass it as `before` to get them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
     pub at: String,
     pub kind: EventKind,
@@ -21,15 +22,15 @@ pub struct Event {
     pub what: String,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
-    /// Somebody changed something.
+    /// An administrative change.
     Change,
-    /// Something is wrong.
+    /// A problem began.
     Problem,
-    /// It is not any more.
+    /// A problem was resolved.
     Over,
-    /// The cluster did something by itself.
+    /// An automatic action of the cluster.
     News,
 }

@@ -1,66 +1,67 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
 use hayloft_common::id::NodeId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The cluster's health in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthStatus {
     /// Every copy that the layout asks for is serving, and there is no problem.
     Healthy,
     /// Every partition has a quorum.
     Degraded,
-    /// Some partition has none, or there is no layout yet.
+    /// Some partition has no quorum, or there is no layout yet.
     Unavailable,
 }
 
-/// Answer of GetClusterHealth.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetClusterHealth.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterHealth {
     pub status: HealthStatus,
     pub known_nodes: usize,
     pub connected_nodes: usize,
-    /// With a role in the layout.
+    /// Nodes with a role in the layout.
     pub storage_nodes: usize,
     pub storage_nodes_up: usize,
-    /// The same as `storage_nodes_up`, for clients of 2.0.
+    /// The same as `storageNodesUp`, for clients of 2.0.
     pub storage_nodes_ok: usize,
     pub partitions: usize,
     pub partitions_quorum: usize,
     pub partitions_all_ok: usize,
-    /// *Ours*: what is wrong, each in a sentence, the worst first.
+    /// *Extension*: what is wrong, each in a sentence, the worst first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// *Ours*: what to do about each of them.
+    /// *Extension*: what to do about each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<String>,
-    /// *Ours*: what the status means for clients, in a sentence or two.
+    /// *Extension*: what the status means for clients, in a sentence or two.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub summary: String,
-    /// *Ours*: risks that may be intended, such as a single copy. They do not affect `status`.
+    /// *Extension*: risks that may be intended, such as a single copy. They do not affect `status`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// *Ours*; absent before the first layout.
+    /// *Extension*; absent before the first layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,
-    /// *Ours*; absent before the first layout.
+    /// *Extension*; absent before the first layout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capacity: Option<Capacity>,
-    /// *Ours*; absent until the buckets have been counted.
+    /// *Extension*; absent until the buckets have been counted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored: Option<StoredData>,
-    /// *Ours*: every known storage node, in order of id.
+    /// *Extension*: every known storage node, in order of id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeHealth>,
-    /// *Ours*: the connections that cannot be opened.
+    /// *Extension*: the connections that cannot be opened.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_links: Vec<FailedLink>,
 }
 
 /// How many copies there are, and how many failures they cover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Redundancy {
     /// Copies that the layout asks for. While that number is being changed, the old one until the new copies are made.
@@ -75,20 +76,20 @@ pub struct Redundancy {
 }
 
 /// Space for data under the layout, in bytes as clients count them: each byte once, whatever the number of copies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Capacity {
     /// What can be added before the first node fills its disks or reaches its capacity in the layout.
     pub free_bytes: u64,
     pub total_bytes: u64,
-    /// The name of that node.
+    /// The name of the node that fills first.
     pub limited_by: String,
     /// Some node did not answer: its last report was used, or its capacity in the layout.
     pub estimated: bool,
 }
 
 /// What the buckets hold, counted once.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredData {
     pub buckets: usize,
@@ -99,7 +100,7 @@ pub struct StoredData {
 }
 
 /// Whether a storage node counts as a copy, and why not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum NodeState {
     Up,
@@ -111,7 +112,7 @@ pub enum NodeState {
     Unresponsive,
     /// It is running, but this gateway or another node cannot connect to it.
     Unreachable,
-    /// Nobody hears from it.
+    /// No member hears from it.
     Down,
     /// A state of a later release.
     #[serde(other)]
@@ -119,14 +120,14 @@ pub enum NodeState {
 }
 
 /// A storage node in [`ClusterHealth`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHealth {
     pub id: NodeId,
     pub state: NodeState,
 }
 
 /// A connection that cannot be opened.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FailedLink {
     /// A storage node; `null` for the gateway that answers.
@@ -140,8 +141,8 @@ pub struct FailedLink {
     pub one_way: bool,
 }
 
-/// Request and answer of ForgetClusterNode (*ours*).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request and response of ForgetClusterNode (*extension*).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ForgetClusterNode {
     pub id: NodeId,
 }

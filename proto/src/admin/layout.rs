@@ -8,11 +8,12 @@ use hayloft_common::id::NodeId;
 pub use hayloft_common::layout::{
     NodeStatistics, Phase as LayoutPhase, Statistics as LayoutStatistics, ZoneRedundancy, ZoneStatistics,
 };
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Answer of GetClusterLayout, UpdateClusterLayout and RevertClusterLayout: the newest version, queued or not.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetClusterLayout, UpdateClusterLayout and RevertClusterLayout: the newest version, queued or not.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayout {
     /// 0 before the first was applied.
@@ -24,16 +25,16 @@ pub struct ClusterLayout {
     pub staged_role_changes: Vec<RoleChange>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged_parameters: Option<LayoutParameters>,
-    /// *Ours*: host names of the nodes with a role or a staged change.
+    /// *Extension*: host names of the nodes with a role or a staged change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hostnames: BTreeMap<NodeId, String>,
-    /// *Ours*: what looks like a mistake in this layout with its staged changes.
+    /// *Extension*: what looks like a mistake in this layout with its staged changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
 /// A node of a layout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutNode {
     pub id: NodeId,
@@ -48,17 +49,17 @@ pub struct LayoutNode {
     pub usable_capacity: Option<u64>,
 }
 
-/// Parameters of a layout. In UpdateClusterLayout, what is left out stays as it is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Parameters of a layout. In UpdateClusterLayout, omitted fields stay unchanged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LayoutParameters {
-    /// `"maximum"` or `{"atLeast": n}`; always there in answers.
+    /// `"maximum"` or `{"atLeast": n}`; always present in responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone_redundancy: Option<ZoneRedundancy>,
-    /// *Ours*: copies of each partition; always there in answers.
+    /// *Extension*: copies of each partition; always present in responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<usize>,
-    /// *Ours*: the number of partitions as a power of two; can be chosen before the first layout only.
+    /// *Extension*: the number of partitions as a power of two; can be chosen before the first layout only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition_bits: Option<u8>,
 }
@@ -71,7 +72,8 @@ pub enum RoleChange {
     Remove { id: NodeId },
 }
 
-#[derive(Serialize, Deserialize)]
+/// A staged change of one node: `{id, zone, capacity, tags}` or `{id, remove: true}`.
+#[derive(Serialize, Deserialize, JsonSchema)]
 struct RawRoleChange {
     id: NodeId,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,6 +84,16 @@ struct RawRoleChange {
     capacity: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tags: Option<Vec<String>>,
+}
+
+impl JsonSchema for RoleChange {
+    fn schema_name() -> String {
+        "RoleChange".to_owned()
+    }
+
+    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::schema::Schema {
+        RawRoleChange::json_schema(generator)
+    }
 }
 
 impl TryFrom<RawRoleChange> for RoleChange {
@@ -128,7 +140,7 @@ impl RoleChange {
 }
 
 /// Request of UpdateClusterLayout.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UpdateClusterLayout {
     pub roles: Vec<RoleChange>,
@@ -136,8 +148,8 @@ pub struct UpdateClusterLayout {
     pub parameters: Option<LayoutParameters>,
 }
 
-/// Answer of PreviewClusterLayoutChanges: what applying would do, or why it cannot be done.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Response of PreviewClusterLayoutChanges: what applying would do, or why it cannot be done.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum LayoutPreview {
     Impossible {
@@ -154,18 +166,18 @@ pub enum LayoutPreview {
 }
 
 /// Request of ApplyClusterLayout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyClusterLayout {
     /// The newest version plus one: proof that the caller saw what is replaced. Otherwise 409.
     pub version: u64,
 }
 
-/// Answer of ApplyClusterLayout.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// Response of ApplyClusterLayout.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AppliedLayout {
     pub message: Vec<String>,
     pub layout: ClusterLayout,
-    /// *Ours*: what became of it.
+    /// *Extension*: whether the layout is in force yet.
     #[serde(default)]
     pub state: AppliedState,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,7 +185,7 @@ pub struct AppliedLayout {
 }
 
 /// Where a layout stands right after it was applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AppliedState {
     /// In force: there was nothing to move.
@@ -185,8 +197,8 @@ pub enum AppliedState {
     Queued,
 }
 
-/// Answer of GetClusterLayoutHistory: which versions are alive, and what the change from one to the next waits for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetClusterLayoutHistory: which versions are active, and what the change from one to the next waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterLayoutHistory {
     /// The version in force, or the one that is being moved to; 0 before the first.
@@ -198,16 +210,16 @@ pub struct ClusterLayoutHistory {
     /// How far each storage node is; absent when nothing is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_trackers: Option<BTreeMap<NodeId, LayoutTracker>>,
-    /// *Ours*: rises with every change of version or phase.
+    /// *Extension*: rises with every change of version or phase.
     #[serde(default)]
     pub epoch: u64,
-    /// *Ours*.
+    /// *Extension*.
     #[serde(default = "stable")]
     pub phase: LayoutPhase,
-    /// *Ours*: versions that were applied and follow when the change under way is over, the next one first.
+    /// *Extension*: versions that were applied and follow when the change under way is over, the next one first.
     #[serde(default)]
     pub queued: Vec<LayoutVersion>,
-    /// *Ours*: the storage nodes of a change under way and what they have left to do; empty when nothing is.
+    /// *Extension*: the storage nodes of a change under way and what they have left to do; empty when nothing is.
     #[serde(default)]
     pub nodes: Vec<LayoutNodeProgress>,
 }
@@ -217,7 +229,7 @@ fn stable() -> LayoutPhase {
 }
 
 /// One version of the layout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutVersion {
     pub version: u64,
@@ -226,29 +238,29 @@ pub struct LayoutVersion {
     pub storage_nodes: usize,
     /// Always 0: gateways have no role in a layout.
     pub gateway_nodes: usize,
-    /// *Ours*.
+    /// *Extension*.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
-    /// *Ours*: copies of each partition.
+    /// *Extension*: copies of each partition.
     #[serde(default)]
     pub replication_factor: usize,
 }
 
 /// What is done with a version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LayoutVersionStatus {
     /// It is in force or being moved to.
     Current,
-    /// It is being left.
+    /// Data is moving away from it.
     Draining,
-    /// It is over. Not shown by this release: nothing of it is kept.
+    /// It is no longer in use. This release never returns such versions.
     Historical,
-    /// *Ours*, in `queued` only: it was applied and waits for its turn.
+    /// *Extension*, in `queued` only: it was applied and waits for its turn.
     Queued,
 }
 
 /// The versions that a storage node has come to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutTracker {
     /// It knows of this version.
@@ -260,7 +272,7 @@ pub struct LayoutTracker {
 }
 
 /// A storage node during a change of the layout.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LayoutNodeProgress {
     pub id: NodeId,
@@ -268,7 +280,7 @@ pub struct LayoutNodeProgress {
     pub hostname: Option<String>,
     /// Whether the gateway that answers is connected to it.
     pub is_up: bool,
-    /// Since something new was heard of it, from itself or through others; absent if nothing ever was.
+    /// Time since its last report, direct or relayed; absent if it never reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_secs_ago: Option<u64>,
     /// Whether the present phase waits for it.
@@ -283,37 +295,37 @@ pub struct LayoutNodeProgress {
     /// Partitions whose nodes the change alters and that the current version gives it: of each it has to make sure
     /// that it lacks nothing.
     pub partitions_to_sync: usize,
-    /// Partitions of which it still lacks something; absent while it has not told.
+    /// Partitions of which it still lacks something; absent until it has reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions_left: Option<u64>,
-    /// Blocks that it still lacks, as far as it knows yet; absent while it has not told.
+    /// Blocks that it still lacks, as far as it knows yet; absent until it has reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocks_left: Option<u64>,
 }
 
 /// Request of ClusterLayoutSkipDeadNodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SkipDeadNodes {
     /// The version that is being moved to: proof that the caller saw which change is meant. Otherwise 409.
     pub version: u64,
-    /// Go on even if acknowledged writes may be lost by it.
+    /// Continue even if acknowledged writes may be lost.
     #[serde(default)]
     pub allow_missing_data: bool,
 }
 
-/// Answer of ClusterLayoutSkipDeadNodes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of ClusterLayoutSkipDeadNodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SkippedDeadNodes {
     /// Nodes that are no longer waited for though they may not know of the version.
     pub ack_updated: Vec<NodeId>,
     /// Nodes that are no longer waited for though they may lack data of the version.
     pub sync_updated: Vec<NodeId>,
-    /// *Ours*: partitions of which acknowledged writes may be lost or missed by it.
+    /// *Extension*: partitions of which acknowledged writes may be lost or missed by it.
     #[serde(default)]
     pub partitions_at_risk: usize,
-    /// *Ours*: what was done and what is risked, line by line.
+    /// *Extension*: what was done and what is risked, line by line.
     #[serde(default)]
     pub message: Vec<String>,
 }

@@ -1,43 +1,45 @@
 //! What is done with many objects of a bucket at once.
 
-use hayloft_common::id::BucketId;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{BucketId, VersionId};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Request of CleanupIncompleteUploads.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CleanupIncompleteUploads {
     pub bucket_id: BucketId,
     pub older_than_secs: u64,
 }
 
-/// Request of RestoreObjects (*ours*). One call goes through some thousand objects: ask again with `after` while the answer says `next`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of RestoreObjects (*extension*). One call handles a batch of objects. While the response has `next`, repeat it with that value as `after`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreObjects {
     pub bucket_id: BucketId,
-    /// Only keys that begin so.
+    /// Restore only keys with this prefix.
     #[serde(default)]
     pub prefix: String,
-    /// A date, or how long ago: `2030-01-01T12:00:00Z`, `2h`.
+    /// A date (`2030-01-01T12:00:00Z`), an age (`2h`) or a snapshot's name.
     pub at: String,
-    /// Delete what came later, too.
+    /// Also delete objects that were created later.
     #[serde(default)]
     pub exact: bool,
-    /// Only count.
+    /// Count the changes without making them.
     #[serde(default)]
     pub dry_run: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
 }
 
-/// Answer of RestoreObjects.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of RestoreObjects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoredObjects {
-    /// Objects that became what they were.
+    /// Objects that were restored.
     pub restored: u64,
-    /// Objects that were not there then.
+    /// Objects that were deleted because they did not exist at that time.
     pub removed: u64,
     /// The requested time as a date.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -50,49 +52,101 @@ pub struct RestoredObjects {
 }
 
 /// How many objects were deleted, and between which dates.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeletedObjects {
     pub count: u64,
     pub first: String,
     pub last: String,
 }
 
-/// Request of CreateBucketSnapshot (*ours*); answered with the [`BucketSnapshot`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of CreateBucketSnapshot (*extension*); answered with the [`BucketSnapshot`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateBucketSnapshot {
     pub bucket_id: BucketId,
-    /// Left out: one that tells the moment.
+    /// By default, a name derived from the time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// As in [`RestoreObjects`]; left out: now.
+    /// A date or an age. By default, now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketSnapshot {
     pub name: String,
     pub at: String,
 }
 
-/// Request of DeleteBucketSnapshot (*ours*).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of DeleteBucketSnapshot (*extension*).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeleteBucketSnapshot {
     pub bucket_id: BucketId,
     pub name: String,
 }
 
-/// Request of ScheduleBucketSnapshots (*ours*).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of ScheduleBucketSnapshots (*extension*).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleBucketSnapshots {
     pub bucket_id: BucketId,
-    /// 0: none are taken any more.
+    /// 0 ends the schedule.
     pub every_hours: u32,
-    /// How many of them are kept.
+    /// How many scheduled snapshots are kept.
     #[serde(default)]
     pub keep: u32,
+}
+
+/// Response of CleanupIncompleteUploads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CleanedUploads {
+    pub uploads_deleted: usize,
+}
+
+/// Response of InspectObject.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct InspectedObject {
+    pub bucket_id: BucketId,
+    pub key: String,
+    /// Only the current version.
+    pub versions: Vec<InspectedVersion>,
+}
+
+/// How an object version is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct InspectedVersion {
+    pub uuid: VersionId,
+    pub timestamp: String,
+    /// Always false.
+    pub encrypted: bool,
+    /// Always false.
+    pub uploading: bool,
+    /// Always false.
+    pub aborted: bool,
+    /// Always false.
+    pub delete_marker: bool,
+    /// The data is stored in the metadata, not in blocks.
+    pub inline: bool,
+    pub size: u64,
+    pub etag: String,
+    /// Pairs of name and value.
+    pub headers: Vec<(String, String)>,
+    /// For a large object, only the first blocks.
+    pub blocks: Vec<InspectedBlock>,
+}
+
+/// A block of an object version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct InspectedBlock {
+    /// Always 1.
+    pub part_number: u16,
+    pub offset: u64,
+    pub hash: Hash,
+    pub size: u32,
 }

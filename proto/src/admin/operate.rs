@@ -4,26 +4,27 @@ use crate::message::operate::Findings;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::schema::BlockOwner;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One answer a node; what could not be had stands under `error`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// One result per node, keyed by node ID. Nodes that failed are listed in `error`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PerNode<T> {
     pub success: BTreeMap<NodeId, T>,
     pub error: BTreeMap<NodeId, String>,
 }
 
 /// Request of LaunchRepairOperation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LaunchRepairOperation {
     pub repair_type: RepairType,
 }
 
-/// What to repair. `versions`, `multipartUploads` and `blockRc` are other names of what is done by `blockRefs` and
-/// `blocks` here; `counters`, `compact`, `trustLost` and `verify` are *ours*.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What to repair. `versions` and `multipartUploads` are aliases of `blockRefs`, and `blockRc` of
+/// `blocks`; `counters`, `compact`, `trustLost` and `verify` are *extensions*.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum RepairType {
     Tables,
@@ -40,7 +41,7 @@ pub enum RepairType {
     Scrub(ScrubCommand),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ScrubCommand {
     Start,
@@ -50,7 +51,7 @@ pub enum ScrubCommand {
 }
 
 /// Request of ListWorkers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ListWorkersRequest {
     pub busy_only: bool,
@@ -58,13 +59,13 @@ pub struct ListWorkersRequest {
 }
 
 /// Request of GetWorkerInfo: the number that ListWorkers gave.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetWorkerInfo {
     pub id: u64,
 }
 
 /// A worker. `id` is its place among the node's workers in order of name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Worker {
     pub id: u64,
@@ -81,18 +82,18 @@ pub struct Worker {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tranquility: Option<u32>,
     pub freeform: Vec<String>,
-    /// *Ours*: done since the node started.
+    /// *Extension*: done since the node started.
     #[serde(default)]
     pub items: u64,
     #[serde(default)]
     pub bytes: u64,
-    /// *Ours*: until the present round is done, at its rate so far.
+    /// *Extension*: until the present round is done, at its rate so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub eta_secs: Option<u64>,
 }
 
-/// `paused` is *ours*.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// `paused` is an *extension*.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum WorkerState {
     Busy,
@@ -100,7 +101,7 @@ pub enum WorkerState {
     Paused,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkerLastError {
     pub message: String,
@@ -108,22 +109,22 @@ pub struct WorkerLastError {
 }
 
 /// Request of GetWorkerVariable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GetWorkerVariable {
-    /// None: all.
+    /// Omit it to get all variables.
     pub variable: Option<String>,
 }
 
 /// Request of SetWorkerVariable.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SetWorkerVariable {
     pub variable: String,
     pub value: String,
 }
 
-/// One of ListBlockErrors.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An entry of ListBlockErrors.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockError {
     pub block_hash: Hash,
@@ -131,27 +132,27 @@ pub struct BlockError {
     pub error_count: u64,
     pub last_try_secs_ago: u64,
     pub next_try_in_secs: u64,
-    /// *Ours*.
+    /// *Extension*.
     #[serde(default)]
     pub last_error: String,
 }
 
 /// Request of GetBlockInfo.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GetBlockInfo {
     pub block_hash: Hash,
 }
 
-/// Answer of GetBlockInfo.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetBlockInfo.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockDetails {
     pub block_hash: Hash,
     /// Live references.
     pub refcount: u64,
     pub versions: Vec<BlockVersion>,
-    /// *Ours*: the disk with this node's copy, the bytes there, and whether that disk can be read.
+    /// *Extension*: the disk with this node's copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<String>,
     #[serde(default)]
@@ -160,31 +161,31 @@ pub struct BlockDetails {
     pub readable: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BlockVersion {
     pub version_id: VersionId,
     pub ref_deleted: bool,
-    /// *Ours*: the row that decides whether the version lives.
+    /// *Extension*: the object or upload part that the version belongs to.
     pub owner: BlockOwner,
 }
 
 /// Request of RetryBlockResync.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RetryBlockResync {
     pub all: bool,
     pub block_hashes: Vec<Hash>,
 }
 
-/// Answer of RetryBlockResync.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of RetryBlockResync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Retried {
     pub count: u64,
 }
 
-/// Answer of PurgeBlocks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of PurgeBlocks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PurgedBlocks {
     pub blocks_purged: u64,
@@ -194,13 +195,13 @@ pub struct PurgedBlocks {
     pub versions_deleted: u64,
 }
 
-/// Answer of CreateMetadataSnapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of CreateMetadataSnapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Snapshot {
     pub path: String,
     pub bytes: u64,
     pub entries: u64,
 }
 
-/// Answer of GetVerification (*ours*), for each node.
+/// Response of GetVerification (*extension*), for each node.
 pub type Verification = Findings;

@@ -1,11 +1,12 @@
-//! Migration from another S3 store, and export to one (*ours*).
+//! Migration from another S3 store, and export to one (*extension*).
 
 use hayloft_common::id::BucketId;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A bucket of another S3 store.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OtherStore {
     /// `https://HOST[:PORT]`
@@ -13,10 +14,10 @@ pub struct OtherStore {
     pub region: String,
     pub bucket: String,
     pub access_key_id: String,
-    /// Never in answers.
+    /// Never in responses.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub secret_access_key: String,
-    /// Belongs to temporary credentials. Never in answers.
+    /// Belongs to temporary credentials. Never in responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_token: Option<String>,
     /// Address the bucket as `BUCKET.HOST` instead of `HOST/BUCKET`.
@@ -37,8 +38,8 @@ impl fmt::Debug for OtherStore {
     }
 }
 
-/// Request of SetBucketOrigin: from now on the bucket shows what is there, too, and fetches it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of SetBucketOrigin: the bucket then serves the origin's objects and copies them in the background.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SetBucketOrigin {
     pub bucket_id: BucketId,
@@ -48,8 +49,8 @@ pub struct SetBucketOrigin {
     pub dry_run: bool,
 }
 
-/// Answer of GetBucketOrigin, which takes `?id=`, and of SetBucketOrigin.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of GetBucketOrigin, which takes `?id=`, and of SetBucketOrigin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BucketOrigin {
     pub origin: OtherStore,
@@ -71,7 +72,7 @@ pub struct BucketOrigin {
 }
 
 /// Request of RemoveBucketOrigin. The call runs a verification first, of the listings alone if a full one passed in the last hour.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoveBucketOrigin {
     pub bucket_id: BucketId,
@@ -81,7 +82,7 @@ pub struct RemoveBucketOrigin {
 }
 
 /// Request of VerifyBucketOrigin: compares one page of objects. Repeat it with `after` while the answer has `next`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerifyBucketOrigin {
     pub bucket_id: BucketId,
@@ -93,7 +94,7 @@ pub struct VerifyBucketOrigin {
 }
 
 /// How the two sides differ.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Comparison {
     /// Equal in size, ETag, metadata, tags, ACL and lock.
@@ -126,16 +127,16 @@ impl Comparison {
     }
 }
 
-/// Request of ExportObjects: makes another bucket equal to this one, some hundred objects at a time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Request of ExportObjects: makes another bucket equal to this one, one batch of objects per call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ExportObjects {
     pub bucket_id: BucketId,
     pub to: OtherStore,
-    /// Also delete there what is not here.
+    /// Also delete objects of the other bucket that do not exist in this one.
     #[serde(default)]
     pub delete: bool,
-    /// Only count.
+    /// Count the changes without making them.
     #[serde(default)]
     pub dry_run: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -143,14 +144,14 @@ pub struct ExportObjects {
 }
 
 /// An object that an export sent.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct SentObject {
     pub key: String,
     pub etag: String,
 }
 
-/// Answer of ExportObjects. If keys could not be exported, the last page is an error that names them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Response of ExportObjects. If keys could not be exported, the last page is an error that names them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ExportedObjects {
     pub copied: u64,

@@ -1,9 +1,10 @@
 //! Tokens of the interface itself.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A token. Those of the configuration file have no id.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdminToken {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -14,15 +15,15 @@ pub struct AdminToken {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiration: Option<String>,
     pub expired: bool,
-    /// Names of endpoints, `Metrics`, or `*` for all.
+    /// Names of endpoints, `Metrics`, `ShowSecretKey`, or `*` for all.
     pub scope: Vec<String>,
-    /// The token itself, when it is made and never again.
+    /// The secret. It is returned only on creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_token: Option<String>,
 }
 
 /// Request of CreateAdminToken and UpdateAdminToken (which takes `?id=`).
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AdminTokenSettings {
     #[serde(skip_serializing_if = "Option::is_none")]

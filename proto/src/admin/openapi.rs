@@ -1,0 +1,107 @@
+//! The OpenAPI 3.1 description of the admin API, derived from the types that the gateway reads and writes.
+
+mod operations;
+
+use super::{Endpoint, ErrorBody};
+use operations::{Operation, Parameter};
+use schemars::SchemaGenerator;
+use schemars::r#gen::SchemaSettings;
+use schemars::schema::{SchemaObject, SingleOrVec};
+use schemars::visit::{Visitor, visit_schema_object};
+use serde_json::{Map, Value, json};
+
+/// Where gateways serve the document. It needs no token.
+pub const PATH: &str = "/v2/openapi.json";
+
+const DESCRIPTION: &str = "Dates are RFC 3339 strings and sizes are bytes. Fields and endpoints marked *extension* are \
+    Hayloft's additions to version 2 of Garage's admin API. Every endpoint accepts the query parameter `extended`.";
+
+/// The whole document.
+pub fn document() -> Value {
+    let mut settings = SchemaSettings::draft2019_09();
+    "#/components/schemas/".clone_into(&mut settings.definitions_path);
+    let mut generator = settings.into_generator();
+    let error = content(json!(generator.subschema_for::<ErrorBody>()));
+    let mut paths = Map::new();
+    for &endpoint in Endpoint::ALL {
+        let method = endpoint.method().to_lowercase();
+        paths.insert(endpoint.path(), json!({ method: operation(endpoint, &mut generator) }));
+    }
+    let mut schemas = generator.take_definitions();
+    for schema in schemas.values_mut() {
+        ToOpenApi.visit_schema(schema);
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {"title": "Hayloft admin API", "version": env!("CARGO_PKG_VERSION"), "description": DESCRIPTION},
+        "security": [{"adminToken": []}],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": {"adminToken": {"type": "http", "scheme": "bearer"}},
+            "responses": {"Error": {"description": "The request failed.", "content": error}},
+            "parameters": {"extended": {
+                "name": "extended",
+                "in": "query",
+                "description": "`false` omits extension fields. That is the default if the `User-Agent` starts with `OpenAPI-Generator/`.",
+                "schema": {"type": "boolean"},
+            }},
+        },
+    })
+}
+
+fn operation(endpoint: Endpoint, generator: &mut SchemaGenerator) -> Value {
+    let Operation { tag, summary, parameters, request, is_request_optional, response } =
+        Operation::of(endpoint);
+    let mut parameters: Vec<Value> = parameters.iter().map(parameter).collect();
+    parameters.push(json!({"$ref": "#/components/parameters/extended"}));
+    let mut operation = json!({
+        "operationId": endpoint.name(),
+        "tags": [tag],
+        "summary": summary,
+        "parameters": parameters,
+        "responses": {
+            "200": {"description": "Success.", "content": content(json!(response(generator)))},
+            "default": {"$ref": "#/components/responses/Error"},
+        },
+    });
+    if let Some(request) = request {
+        operation["requestBody"] =
+            json!({"required": !is_request_optional, "content": content(json!(request(generator)))});
+    }
+    operation
+}
+
+fn parameter(parameter: &Parameter) -> Value {
+    json!({
+        "name": parameter.name,
+        "in": "query",
+        "required": parameter.is_required,
+        "description": parameter.description,
+        "schema": {"type": parameter.json_type},
+    })
+}
+
+fn content(schema: Value) -> Value {
+    json!({"application/json": {"schema": schema}})
+}
+
+/// Replaces what is specific to Rust or to JSON Schema 2019-09.
+struct ToOpenApi;
+
+impl Visitor for ToOpenApi {
+    fn visit_schema_object(&mut self, schema: &mut SchemaObject) {
+        visit_schema_object(self, schema);
+        if let Some(text) = schema.metadata.as_mut().and_then(|metadata| metadata.description.as_mut()) {
+            let words: Vec<&str> = text.split_whitespace().collect();
+            *text = words.join(" ").replace("[`", "`").replace("`]", "`");
+        }
+        if schema.format.as_deref().is_some_and(|format| format.starts_with("uint")) {
+            schema.format = Some("int64".to_owned());
+        }
+        let is_tuple = |items: &mut SingleOrVec<_>| matches!(items, SingleOrVec::Vec(_));
+        if let Some(items) = schema.array.as_mut().and_then(|array| array.items.take_if(is_tuple)) {
+            schema.extensions.insert("prefixItems".to_owned(), json!(items));
+        }
+    }
+}
