@@ -6,23 +6,25 @@ use super::{Admin, AdminError, Call};
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{PerNode, StoredData};
+use hayloft_proto::admin::{
+    BlockStatistics, ClusterStatistics, ConnectionParameters, ConnectionResult, NodeInfo, NodeUsage, PerNode,
+    StoredData,
+};
 use hayloft_proto::body::Body;
 use hayloft_proto::message::operate::ListBlockErrors;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
 impl Admin {
-    pub(super) async fn node_info(&self, call: &Call) -> Result<PerNode<Value>, AdminError> {
+    pub(super) async fn node_info(&self, call: &Call) -> Result<PerNode<NodeInfo>, AdminError> {
         let layout = self.membership.cluster().layout();
         let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
         let nodes = match self.named(call)? {
             Named::Gateway => {
                 let id = self.membership.cluster().pool().local_id();
-                out.success.insert(id, self.about(json!({ "nodeId": id, "isUp": true, "draining": false })));
+                out.success.insert(id, self.common_info(id));
                 return Ok(out);
             }
             Named::Nodes(nodes) => nodes,
@@ -33,32 +35,47 @@ impl Admin {
                 out.error.insert(node, "it does not answer".to_owned());
                 continue;
             }
-            let mut shown = json!(self.node(&layout, node, status));
-            shown["nodeId"] = shown["id"].take();
-            if let Some(fields) = shown.as_object_mut() {
-                fields.retain(|name, _| {
-                    !["id", "resyncQueueLen", "resyncSecsLeft", "lastSeenSecsAgo"].contains(&name.as_str())
-                });
-            }
-            out.success.insert(node, self.about(shown));
+            let (shown, common) = (self.node(&layout, node, status), self.common_info(node));
+            let info = NodeInfo {
+                draining: shown.draining,
+                addr: shown.addr,
+                hostname: shown.hostname,
+                role: shown.role,
+                data_partition: shown.data_partition,
+                metadata_partition: shown.metadata_partition,
+                disks: shown.disks,
+                garage_version: shown.garage_version.unwrap_or(common.garage_version),
+                ..common
+            };
+            out.success.insert(node, info);
         }
         Ok(out)
     }
 
-    /// Adds what is the same for all nodes.
-    fn about(&self, mut node: Value) -> Value {
-        if node.get("garageVersion").is_none() {
-            node["garageVersion"] = env!("CARGO_PKG_VERSION").into();
+    /// What holds for every running member, including this gateway.
+    fn common_info(&self, node_id: NodeId) -> NodeInfo {
+        NodeInfo {
+            node_id,
+            is_up: true,
+            draining: false,
+            addr: None,
+            hostname: None,
+            role: None,
+            data_partition: None,
+            metadata_partition: None,
+            disks: Vec::new(),
+            garage_version: env!("CARGO_PKG_VERSION").into(),
+            garage_features: ["k2v", "metrics", "telemetry-otlp"].map(String::from).into(),
+            rust_version: env!("CARGO_PKG_RUST_VERSION").into(),
+            db_engine: "fjall".into(),
+            connection_parameters: ConnectionParameters {
+                region: self.region.clone(),
+                s3_use_path_style: self.domains.s3.is_none(),
+            },
         }
-        node["rustVersion"] = env!("CARGO_PKG_RUST_VERSION").into();
-        node["dbEngine"] = "fjall".into();
-        node["garageFeatures"] = json!(["k2v", "metrics", "telemetry-otlp"]);
-        node["connectionParameters"] =
-            json!({ "region": self.region, "s3UsePathStyle": self.domains.s3.is_none() });
-        node
     }
 
-    pub(super) async fn node_statistics(&self, call: &Call) -> Result<PerNode<Value>, AdminError> {
+    pub(super) async fn node_statistics(&self, call: &Call) -> Result<PerNode<NodeUsage>, AdminError> {
         let cluster = self.membership.cluster();
         let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
         let ask = |node: NodeId| async move {
@@ -80,17 +97,21 @@ impl Admin {
                 )
             });
             let waiting = status.to_fetch.map_or(0, |left| left.blocks);
-            let statistics = json!({
-                "freeform": disks.collect::<Vec<_>>().join("\n"),
-                "tableStats": [],
-                "blockManagerStats": {"rcEntries": 0, "resyncQueueLen": waiting, "resyncErrors": errors.errors.len()},
-            });
+            let statistics = NodeUsage {
+                freeform: disks.collect::<Vec<_>>().join("\n"),
+                table_stats: Vec::new(),
+                block_manager_stats: BlockStatistics {
+                    rc_entries: 0,
+                    resync_queue_len: waiting,
+                    resync_errors: errors.errors.len(),
+                },
+            };
             out.success.insert(node, statistics);
         }
         Ok(out)
     }
 
-    pub(super) async fn cluster_statistics(&self) -> Result<Value, AdminError> {
+    pub(super) async fn cluster_statistics(&self) -> Result<ClusterStatistics, AdminError> {
         let (stored, ()) = futures::future::join(self.monitor.count(), self.monitor.poll_nodes()).await;
         let StoredData { buckets, objects, bytes, .. } = stored?;
         let facts = self.monitor.facts();
@@ -102,29 +123,28 @@ impl Admin {
             human_size(data),
             human_size(metadata)
         );
-        Ok(json!({
-            "freeform": freeform,
-            "bucketCount": buckets,
-            "totalObjectCount": objects,
-            "totalObjectBytes": bytes,
-            "dataAvail": data,
-            "metadataAvail": metadata,
-            "incompleteAvailInfo": capacity.is_some_and(|capacity| capacity.estimated),
-        }))
+        Ok(ClusterStatistics {
+            freeform,
+            bucket_count: buckets,
+            total_object_count: objects,
+            total_object_bytes: bytes,
+            data_avail: data,
+            metadata_avail: metadata,
+            incomplete_avail_info: capacity.is_some_and(|capacity| capacity.estimated),
+        })
     }
 
     /// Nodes find one another; this says for each whether it is found.
-    pub(super) async fn connect_nodes(&self, wanted: Vec<String>) -> Vec<Value> {
+    pub(super) async fn connect_nodes(&self, wanted: Vec<String>) -> Vec<ConnectionResult> {
         let pool = self.membership.cluster().pool();
         let dial = |wanted: String| async move {
             let (id, address) = wanted.rsplit_once('@').unwrap_or(("", &wanted));
-            match pool.dial_unknown(address).await {
-                Ok(found) if id.is_empty() || found.to_string().starts_with(id) => {
-                    json!({"success": true, "error": null})
-                }
-                Ok(found) => json!({"success": false, "error": format!("{address} is node {found}")}),
-                Err(error) => json!({"success": false, "error": error.to_string()}),
-            }
+            let error = match pool.dial_unknown(address).await {
+                Ok(found) if id.is_empty() || found.to_string().starts_with(id) => None,
+                Ok(found) => Some(format!("{address} is node {found}")),
+                Err(error) => Some(error.to_string()),
+            };
+            ConnectionResult { success: error.is_none(), error }
         };
         let found = join_all(wanted.into_iter().map(dial)).await;
         self.membership.gossip_now();

@@ -10,8 +10,9 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Snapshots};
 use hayloft_common::schema::{BlockEntry, ObjectData};
 use hayloft_proto::admin::{
-    BucketSnapshot, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot, DeletedObjects,
-    RestoreObjects, RestoredObjects, ScheduleBucketSnapshots,
+    BucketSnapshot, CleanedUploads, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot,
+    DeletedObjects, InspectedBlock, InspectedObject, InspectedVersion, RestoreObjects, RestoredObjects,
+    ScheduleBucketSnapshots,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -99,14 +100,14 @@ impl Admin {
     pub(super) async fn cleanup_uploads(
         &self,
         request: CleanupIncompleteUploads,
-    ) -> Result<Value, AdminError> {
+    ) -> Result<CleanedUploads, AdminError> {
         let bucket = self.stored_bucket(request.bucket_id).await?;
         let before = self.now_ms().saturating_sub(request.older_than_secs.saturating_mul(1000));
-        Ok(json!({ "uploadsDeleted": self.gateway.objects.abort_older(&bucket, before).await? }))
+        Ok(CleanedUploads { uploads_deleted: self.gateway.objects.abort_older(&bucket, before).await? })
     }
 
     /// What is stored of an object.
-    pub(super) async fn inspect_object(&self, call: &Call) -> Result<Value, AdminError> {
+    pub(super) async fn inspect_object(&self, call: &Call) -> Result<InspectedObject, AdminError> {
         let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
         let bucket = self.stored_bucket(id).await?;
         let head = self.gateway.overlay.head(&bucket, key, None, None).await?;
@@ -115,26 +116,27 @@ impl Admin {
         let mut block = |entry: &BlockEntry| {
             let at = offset;
             offset += u64::from(entry.len);
-            json!({"partNumber": 1, "offset": at, "hash": entry.hash, "size": entry.len})
+            InspectedBlock { part_number: 1, offset: at, hash: entry.hash, size: entry.len }
         };
-        let blocks: Vec<Value> = match data {
+        let blocks = match data {
             Some(ObjectData::Blocks(blocks) | ObjectData::Manifest { first: blocks, .. }) => {
                 blocks.iter().map(&mut block).collect()
             }
             Some(ObjectData::Inline(_)) | None => Vec::new(),
         };
-        Ok(json!({ "bucketId": id, "key": key, "versions": [{
-            "uuid": version.id,
-            "timestamp": date::iso(version.modified_ms),
-            "encrypted": false,
-            "uploading": false,
-            "aborted": false,
-            "deleteMarker": false,
-            "inline": matches!(data, Some(ObjectData::Inline(_))),
-            "size": version.size,
-            "etag": version.etag,
-            "headers": head.headers(),
-            "blocks": blocks,
-        }]}))
+        let version = InspectedVersion {
+            uuid: version.id,
+            timestamp: date::iso(version.modified_ms),
+            encrypted: false,
+            uploading: false,
+            aborted: false,
+            delete_marker: false,
+            inline: matches!(data, Some(ObjectData::Inline(_))),
+            size: version.size,
+            etag: version.etag.clone(),
+            headers: head.headers().to_vec(),
+            blocks,
+        };
+        Ok(InspectedObject { bucket_id: id, key: key.to_owned(), versions: vec![version] })
     }
 }
