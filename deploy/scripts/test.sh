@@ -6,6 +6,7 @@
 #   deploy/scripts/test.sh            all of it; how long that takes: deploy/README.md
 #   deploy/scripts/test.sh rust       only what cargo builds, checks and tests
 #   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
+#   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
 #   deploy/scripts/test.sh simulator  more seeds of the simulator, which `all` leaves out, as it does the following
 #   deploy/scripts/test.sh packages   builds the Debian package, installs it on this machine, uses and removes it
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
@@ -195,6 +196,7 @@ case $what in
 all) all "$@" ;;
 rust) tidy; build; rust_tests ;;
 clients) client_tools; build; client_tests "$@" ;;
+reference) build; target/quick/hayloft reference deploy/docs/reference ;;
 simulator)
     step "simulator"
     cargo test "${cargo_options[@]}" --test all -- --ignored sim_seeds
@@ -245,5 +247,5 @@ dependencies)
     # It finds `.deny.toml` by itself; where `--config` must stand differs between its versions.
     cargo deny check "${@:-all}"
     ;;
-*) echo "usage: $0 [all|rust|clients|simulator|packages|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
+*) echo "usage: $0 [all|rust|clients|reference|simulator|packages|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
 esac

@@ -23,6 +23,7 @@ from manual_pages import PageError
 DOCS = ROOT / "deploy/docs"
 SUPPORT = pathlib.Path(__file__).resolve().parent / "manual"
 PAGES = [ROOT / "README.md", *sorted(DOCS.glob("*.md"))]
+REFERENCES = sorted(DOCS.glob("reference/*.md"))
 OPTIONAL_TOOLS = ["nginx", "caddy"]
 
 Sandbox = Callable[[str], subprocess.CompletedProcess[str]]
@@ -141,12 +142,14 @@ def test_commands_that_are_not_run_parse(page: pathlib.Path) -> None:
 
 def test_links_into_and_out_of_the_manual_resolve() -> None:
     broken = []
-    for page in {*PAGES, *ROOT.glob("*/README.md"), *ROOT.glob("*/docs/*.md"), *ROOT.glob("deploy/*/README.md")}:
+    manual = {*PAGES, *REFERENCES}
+    anchors = functools.cache(manual_pages.anchors)
+    for page in {*manual, *ROOT.glob("*/README.md"), *ROOT.glob("*/docs/*.md"), *ROOT.glob("deploy/*/README.md")}:
         for path, anchor in manual_pages.links(page.read_text()):
             target = (page.parent / path).resolve() if path else page
-            if not (page in PAGES or target in PAGES):
+            if not (page in manual or target in manual):
                 continue
-            if not target.exists() or (anchor and anchor not in manual_pages.anchors(target)):
+            if not target.exists() or (anchor and anchor not in anchors(target)):
                 broken.append(f"{name(page)}: {path}#{anchor}")
     assert broken == []
 
@@ -154,6 +157,7 @@ def test_links_into_and_out_of_the_manual_resolve() -> None:
 def test_the_index_lists_every_page() -> None:
     listed = {path for path, _ in manual_pages.links((DOCS / "README.md").read_text())}
     assert {page.name for page in PAGES} - listed == {"README.md"}
+    assert {f"reference/{page.name}" for page in REFERENCES} <= listed
 
 
 @pytest.mark.parametrize(

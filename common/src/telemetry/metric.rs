@@ -27,27 +27,48 @@ pub struct MetricError(#[from] prometheus::Error);
 /// Runs before each scrape to bring gauges up to date; must be quick and may not block.
 type Sampler = Box<dyn Fn() + Send + Sync>;
 
+/// One metric family.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Description {
+    pub name: String,
+    /// `counter`, `gauge` or `histogram`.
+    pub kind: String,
+    pub labels: Vec<String>,
+    pub help: String,
+}
+
+impl Description {
+    fn of(metric: &impl Collector) -> Vec<Self> {
+        let families = metric.desc().into_iter().zip(metric.collect());
+        families
+            .map(|(description, family)| Self {
+                name: description.fq_name.clone(),
+                kind: format!("{:?}", family.get_field_type()).to_lowercase(),
+                labels: description.variable_labels.clone(),
+                help: description.help.clone(),
+            })
+            .collect()
+    }
+}
+
 /// The registry of one node.
 pub struct Metrics {
     registry: Registry,
+    descriptions: parking_lot::Mutex<Vec<Description>>,
     samplers: parking_lot::Mutex<Vec<Arc<Sampler>>>,
-}
-
-fn add<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    metric: prometheus::Result<C>,
-) -> Result<C, MetricError> {
-    let metric = metric?;
-    registry.register(Box::new(metric.clone()))?;
-    Ok(metric)
 }
 
 impl Metrics {
     /// An empty registry that tells only the version of this build.
     pub fn new(version: &str) -> Result<Self, MetricError> {
-        let metrics = Self { registry: Registry::new(), samplers: parking_lot::Mutex::default() };
+        let metrics = Self {
+            registry: Registry::new(),
+            descriptions: parking_lot::Mutex::default(),
+            samplers: parking_lot::Mutex::default(),
+        };
         for name in ["hayloft_build_info", "garage_build_info"] {
-            let info = metrics.int_gauges(name, "Version of this build", &["version"])?;
+            let info =
+                metrics.int_gauges(name, "Always 1; the label is the version of this build", &["version"])?;
             info.with_label_values(&[version]).set(1);
         }
         metrics.sample_process()?;
@@ -56,8 +77,8 @@ impl Metrics {
 
     /// What this process needs, under the names that all programs use.
     fn sample_process(&self) -> Result<(), MetricError> {
-        let memory = self.int_gauge("process_resident_memory_bytes", "Memory in use")?;
-        let files = self.int_gauge("process_open_fds", "Open files and connections")?;
+        let memory = self.int_gauge("process_resident_memory_bytes", "Resident memory in bytes")?;
+        let files = self.int_gauge("process_open_fds", "Open file descriptors, including connections")?;
         self.on_scrape(move || {
             memory.set(process::resident().unwrap_or_default());
             files.set(process::open_files().unwrap_or_default());
@@ -83,30 +104,42 @@ impl Metrics {
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
+    /// The families that were registered since the last call.
+    pub(super) fn take_descriptions(&self) -> Vec<Description> {
+        std::mem::take(&mut self.descriptions.lock())
+    }
+
+    fn add<C: Collector + Clone + 'static>(&self, metric: prometheus::Result<C>) -> Result<C, MetricError> {
+        let metric = metric?;
+        self.registry.register(Box::new(metric.clone()))?;
+        self.descriptions.lock().extend(Description::of(&metric));
+        Ok(metric)
+    }
+
     fn int_counter(&self, name: &str, help: &str) -> Result<IntCounter, MetricError> {
-        add(&self.registry, IntCounter::new(name, help))
+        self.add(IntCounter::new(name, help))
     }
 
     fn int_counters(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntCounterVec, MetricError> {
-        add(&self.registry, IntCounterVec::new(Opts::new(name, help), labels))
+        self.add(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
     fn int_gauge(&self, name: &str, help: &str) -> Result<IntGauge, MetricError> {
-        add(&self.registry, IntGauge::new(name, help))
+        self.add(IntGauge::new(name, help))
     }
 
     fn int_gauges(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntGaugeVec, MetricError> {
-        add(&self.registry, IntGaugeVec::new(Opts::new(name, help), labels))
+        self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
     fn seconds(&self, name: &str, help: &str) -> Result<Histogram, MetricError> {
         let opts = HistogramOpts::new(name, help).buckets(SECONDS.to_vec());
-        add(&self.registry, Histogram::with_opts(opts))
+        self.add(Histogram::with_opts(opts))
     }
 
     fn seconds_by(&self, name: &str, help: &str, labels: &[&str]) -> Result<HistogramVec, MetricError> {
         let opts = HistogramOpts::new(name, help).buckets(SECONDS.to_vec());
-        add(&self.registry, HistogramVec::new(opts, labels))
+        self.add(HistogramVec::new(opts, labels))
     }
 }
 
@@ -132,13 +165,17 @@ impl ApiMetrics {
             requests: metrics.int_counters(&name("request_counter"), "Requests received", endpoint)?,
             errors: metrics.int_counters(
                 &name("error_counter"),
-                "Requests answered with an error",
+                "Requests answered with a status of 400 or more",
                 &["api_endpoint", "status_code"],
             )?,
-            duration: metrics.seconds_by(&name("request_duration"), "Seconds to answer", endpoint)?,
+            duration: metrics.seconds_by(
+                &name("request_duration"),
+                "Seconds until the response headers were sent",
+                endpoint,
+            )?,
             bytes: metrics.int_counters(
                 &name("body_bytes_total"),
-                "Bytes of requests' and answers' bodies",
+                "Bytes of request and response bodies",
                 &["direction"],
             )?,
         })
@@ -188,10 +225,10 @@ impl RpcMetrics {
         let labels = &["from", "to", "rpc_endpoint"];
         let counters = |name: &str, help: &str| metrics.int_counters(name, help, labels);
         Ok(Self {
-            requests: counters("rpc_request_counter", "Calls to other nodes")?,
-            errors: counters("rpc_netapp_error_counter", "Calls that broke on the way")?,
-            timeouts: counters("rpc_timeout_counter", "Calls given up at their deadline")?,
-            duration: metrics.seconds_by("rpc_duration", "Seconds to an answer", labels)?,
+            requests: counters("rpc_request_counter", "RPC calls to storage nodes")?,
+            errors: counters("rpc_netapp_error_counter", "RPC calls that failed in transport")?,
+            timeouts: counters("rpc_timeout_counter", "RPC calls that timed out")?,
+            duration: metrics.seconds_by("rpc_duration", "Duration of RPC calls in seconds", labels)?,
         })
     }
 
@@ -256,12 +293,16 @@ impl BlockState {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         Ok(Self {
-            rc_size: m.int_gauge("block_rc_size", "Blocks held")?,
-            resync_queue_length: m.int_gauge("block_resync_queue_length", "Blocks to be checked")?,
-            resync_errored_blocks: m
-                .int_gauge("block_resync_errored_blocks", "Blocks that resync could not fix")?,
+            rc_size: m.int_gauge("block_rc_size", "Blocks stored on this node")?,
+            resync_queue_length: m.int_gauge("block_resync_queue_length", "Blocks waiting for resync")?,
+            resync_errored_blocks: m.int_gauge(
+                "block_resync_errored_blocks",
+                "Blocks that resync could not fetch; should return to 0",
+            )?,
             resync_counter: Counted(m.int_counter("block_resync_counter", "Blocks checked by resync")?),
-            corruption_counter: Counted(m.int_counter("block_corruption_counter", "Damaged copies found")?),
+            corruption_counter: Counted(
+                m.int_counter("block_corruption_counter", "Corrupt block copies found")?,
+            ),
         })
     }
 }
@@ -280,7 +321,8 @@ impl BlockBufferMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         Ok(Self {
             compression_level: m.int_gauge("block_compression_level", "zstd level of new blocks")?,
-            ram_buffer_free_kb: m.int_gauge("block_ram_buffer_free_kb", "KiB free for blocks in flight")?,
+            ram_buffer_free_kb: m
+                .int_gauge("block_ram_buffer_free_kb", "Free KiB of `block_ram_buffer_max`")?,
         })
     }
 }
@@ -297,8 +339,12 @@ impl TableMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let table = &["table_name"];
         Ok(Self {
-            size: m.int_gauges("table_size", "Rows", table)?,
-            gc_queue_length: m.int_gauges("table_gc_todo_queue_length", "Tombstones to be dropped", table)?,
+            size: m.int_gauges("table_size", "Rows in the table", table)?,
+            gc_queue_length: m.int_gauges(
+                "table_gc_todo_queue_length",
+                "Tombstones waiting for garbage collection",
+                table,
+            )?,
         })
     }
 }
@@ -317,10 +363,14 @@ impl WorkerMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let worker = &["worker"];
         Ok(Self {
-            items: m.int_gauges("hayloft_worker_items", "Items done since the start", worker)?,
-            bytes: m.int_gauges("hayloft_worker_bytes", "Bytes moved since the start", worker)?,
-            errors: m.int_gauges("hayloft_worker_errors", "Errors since the start", worker)?,
-            queue: m.int_gauges("hayloft_worker_queue_length", "Items waiting, where known", worker)?,
+            items: m.int_gauges("hayloft_worker_items", "Items processed since the node started", worker)?,
+            bytes: m.int_gauges("hayloft_worker_bytes", "Bytes processed since the node started", worker)?,
+            errors: m.int_gauges("hayloft_worker_errors", "Errors since the node started", worker)?,
+            queue: m.int_gauges(
+                "hayloft_worker_queue_length",
+                "Items queued, for workers that count them",
+                worker,
+            )?,
         })
     }
 }
@@ -341,14 +391,18 @@ impl DiskMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let (volume, path) = (&["volume"], &["path"]);
-        let avail = |name: &str| m.int_gauges(name, "Bytes free", volume);
-        let total = |name: &str| m.int_gauges(name, "Bytes in all", volume);
+        let avail = |name: &str| m.int_gauges(name, "Free bytes on the data or metadata volume", volume);
+        let total = |name: &str| m.int_gauges(name, "Size of the data or metadata volume in bytes", volume);
         Ok(Self {
             avail: [avail("hayloft_local_disk_avail")?, avail("garage_local_disk_avail")?],
             total: [total("hayloft_local_disk_total")?, total("garage_local_disk_total")?],
-            healthy: m.int_gauges("hayloft_disk_healthy", "The data disk takes reads and writes", path)?,
+            healthy: m.int_gauges(
+                "hayloft_disk_healthy",
+                "1 if the data disk accepts reads and writes",
+                path,
+            )?,
             disk_avail: m.int_gauges("hayloft_disk_avail_bytes", "Bytes free on the data disk", path)?,
-            disk_total: m.int_gauges("hayloft_disk_total_bytes", "Bytes of the data disk in all", path)?,
+            disk_total: m.int_gauges("hayloft_disk_total_bytes", "Size of the data disk in bytes", path)?,
         })
     }
 
@@ -405,34 +459,41 @@ impl ClusterMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let node = &["id", "role_capacity", "role_gateway", "role_zone"];
-        let factor = |name: &str| m.int_gauge(name, "Copies of everything");
-        let disconnected = Opts::new("cluster_layout_node_disconnected_time", "Seconds since last seen");
+        let factor = |name: &str| m.int_gauge(name, "Replication factor of the layout");
+        let disconnected = Opts::new(
+            "cluster_layout_node_disconnected_time",
+            "Seconds since a disconnected node was last seen",
+        );
         Ok(Self {
-            healthy: m.int_gauge("cluster_healthy", "Every copy is serving and there is no problem")?,
-            available: m.int_gauge("cluster_available", "Every partition has a quorum")?,
-            connected_nodes: m.int_gauge("cluster_connected_nodes", "Nodes connected to this one")?,
-            known_nodes: m.int_gauge("cluster_known_nodes", "Nodes ever heard of")?,
+            healthy: m.int_gauge("cluster_healthy", "1 if every copy is serving and there is no problem")?,
+            available: m.int_gauge("cluster_available", "1 if every partition has a quorum")?,
+            connected_nodes: m.int_gauge("cluster_connected_nodes", "Nodes connected to this gateway")?,
+            known_nodes: m.int_gauge("cluster_known_nodes", "Nodes known to this gateway")?,
             storage_nodes: m.int_gauge("cluster_storage_nodes", "Storage nodes of the layout")?,
             storage_nodes_ok: m.int_gauge("cluster_storage_nodes_ok", "Storage nodes that are up")?,
-            partitions: m.int_gauge("cluster_partitions", "Partitions")?,
+            partitions: m.int_gauge("cluster_partitions", "Number of partitions")?,
             partitions_quorum: m.int_gauge("cluster_partitions_quorum", "Partitions with a quorum")?,
             partitions_all_ok: m
                 .int_gauge("cluster_partitions_all_ok", "Partitions with every copy serving")?,
             layout_node_connected: m.int_gauges(
                 "cluster_layout_node_connected",
-                "The node is connected",
+                "1 if the node is connected",
                 node,
             )?,
-            layout_node_disconnected_time: add(&m.registry, GaugeVec::new(disconnected, node))?,
+            layout_node_disconnected_time: m.add(GaugeVec::new(disconnected, node))?,
             copies: m
                 .int_gauge("hayloft_cluster_copies", "Serving copies of the partition with the fewest")?,
             zone_failures_tolerated: m.int_gauge(
                 "hayloft_cluster_zone_failures_tolerated",
                 "More zones that can fail without failed requests",
             )?,
-            free_bytes: m.int_gauge("hayloft_cluster_free_bytes", "Usable free space under the layout")?,
-            capacity_bytes: m.int_gauge("hayloft_cluster_capacity_bytes", "Usable space under the layout")?,
-            stored_bytes: m.int_gauges("hayloft_cluster_stored_bytes", "Size of all objects", &[])?,
+            free_bytes: m.int_gauge("hayloft_cluster_free_bytes", "Usable free bytes under the layout")?,
+            capacity_bytes: m.int_gauge("hayloft_cluster_capacity_bytes", "Usable bytes under the layout")?,
+            stored_bytes: m.int_gauges(
+                "hayloft_cluster_stored_bytes",
+                "Bytes of all objects; counted at most once a minute, and only while scraped",
+                &[],
+            )?,
             refilling_nodes: m
                 .int_gauge("hayloft_cluster_refilling_nodes", "Storage nodes being refilled")?,
             failed_links: m.int_gauge("hayloft_cluster_failed_links", "Connections that cannot be opened")?,
@@ -450,8 +511,8 @@ impl ClusterMetrics {
 
 /// A gauge of a peer's smoothed round trip: `hayloft_peer_rtt_seconds`, by `to`.
 pub fn peer_rtt(m: &Metrics) -> Result<GaugeVec, MetricError> {
-    let opts = Opts::new("hayloft_peer_rtt_seconds", "Smoothed round trip to a node");
-    add(&m.registry, GaugeVec::new(opts, &["to"]))
+    let opts = Opts::new("hayloft_peer_rtt_seconds", "Smoothed round-trip time to a node");
+    m.add(GaugeVec::new(opts, &["to"]))
 }
 
 /// Group commits of a storage node: `hayloft_commit_…`.
@@ -470,9 +531,9 @@ impl CommitMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
         let counted = |name: &str, help: &str| m.int_counter(name, help).map(Counted);
         Ok(Self {
-            writes: counted("hayloft_commit_writes_total", "Writes to the metadata")?,
-            batches: counted("hayloft_commit_batches_total", "Commits that they shared")?,
-            failed: counted("hayloft_commit_failed_total", "Writes that failed")?,
+            writes: counted("hayloft_commit_writes_total", "Metadata writes")?,
+            batches: counted("hayloft_commit_batches_total", "Group commits of metadata writes")?,
+            failed: counted("hayloft_commit_failed_total", "Metadata writes that failed")?,
         })
     }
 }
@@ -486,19 +547,22 @@ pub struct IgnoredMetrics {
 impl IgnoredMetrics {
     /// Registers the family.
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let help = "Headers and parameters of S3 requests that mean nothing here";
+        let help = "Unknown headers and query parameters of S3 requests that were ignored";
         Ok(Self { ignored: m.int_counters("hayloft_s3_ignored_total", help, &["name"])? })
     }
 }
 
 /// The certificate of the ports for clients: `hayloft_certificate_end_seconds`, a time since 1970.
 pub fn certificate_end(m: &Metrics) -> Result<IntGauge, MetricError> {
-    m.int_gauge("hayloft_certificate_end_seconds", "When the certificate of the ports for clients ends")
+    m.int_gauge(
+        "hayloft_certificate_end_seconds",
+        "Expiry of the TLS certificate as a Unix time; absent without TLS",
+    )
 }
 
 /// `hayloft_k2v_waiting_polls`: beyond `max_polls` a gateway refuses more.
 pub fn waiting_polls(m: &Metrics) -> Result<IntGauge, MetricError> {
-    m.int_gauge("hayloft_k2v_waiting_polls", "Polls of K2V that have found nothing new, and wait")
+    m.int_gauge("hayloft_k2v_waiting_polls", "K2V polls waiting for a change")
 }
 
 fn as_gauge(value: u64) -> i64 {
@@ -506,56 +570,4 @@ fn as_gauge(value: u64) -> i64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMetrics), MetricError> {
-        RpcMetrics::new(m)?;
-        BlockMetrics::new(m)?;
-        BlockState::new(m)?;
-        BlockBufferMetrics::new(m)?;
-        CommitMetrics::new(m)?;
-        IgnoredMetrics::new(m)?;
-        certificate_end(m)?;
-        peer_rtt(m)?;
-        Ok((ApiMetrics::new(m, "s3")?, ClusterMetrics::new(m)?, DiskMetrics::new(m)?, TableMetrics::new(m)?))
-    }
-
-    #[test]
-    fn every_family_registers_once_and_renders_with_the_names_of_dashboards() {
-        let metrics = Metrics::new("1.2.3").unwrap();
-        let (api, cluster, disk, table) = all(&metrics).unwrap();
-        api.observe("PutObject", 200, 0.02);
-        api.observe("PutObject", 503, 0.02);
-        cluster.set_replication_factor(3);
-        disk.set("data", 10, 100);
-        table.size.with_label_values(&["object"]).set(7);
-        let text = metrics.render().unwrap();
-        for line in [
-            "hayloft_build_info{version=\"1.2.3\"} 1",
-            "garage_build_info{version=\"1.2.3\"} 1",
-            "api_s3_request_counter{api_endpoint=\"PutObject\"} 2",
-            "api_s3_error_counter{api_endpoint=\"PutObject\",status_code=\"503\"} 1",
-            "api_s3_request_duration_count{api_endpoint=\"PutObject\"} 2",
-            "garage_replication_factor 3",
-            "garage_local_disk_avail{volume=\"data\"} 10",
-            "hayloft_local_disk_total{volume=\"data\"} 100",
-            "block_resync_errored_blocks 0",
-            "table_size{table_name=\"object\"} 7",
-            "cluster_available 0",
-        ] {
-            assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
-        }
-        assert!(all(&metrics).is_err(), "the same name twice is refused");
-    }
-
-    #[test]
-    fn samplers_run_before_each_scrape() {
-        let metrics = Metrics::new("x").unwrap();
-        let gauges = BlockBufferMetrics::new(&metrics).unwrap();
-        let gauge = gauges.ram_buffer_free_kb.clone();
-        metrics.on_scrape(move || gauge.set(gauge.get() + 5));
-        assert!(metrics.render().unwrap().contains("block_ram_buffer_free_kb 5"));
-        assert!(metrics.render().unwrap().contains("block_ram_buffer_free_kb 10"));
-    }
-}
+mod tests;

@@ -6,6 +6,7 @@
 #[cfg(feature = "jemalloc")]
 mod allocator;
 mod manual;
+mod reference;
 
 use clap::{Parser, Subcommand};
 use hayloft_deploy::{ctl, dev, drill, k2v, lock, next_secret};
@@ -69,6 +70,12 @@ enum Command {
         /// An existing directory
         dir: PathBuf,
     },
+    /// Write the manual's generated reference pages into a directory
+    #[command(hide = true)]
+    Reference {
+        /// An existing directory
+        dir: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -86,6 +93,7 @@ fn main() -> ExitCode {
         Command::Completions { shell } => manual::completions(*shell),
         Command::NextSecret { file } => next_secret::run(file).map(|said| print!("{said}")),
         Command::Manual { dir } => manual::write_pages(dir),
+        Command::Reference { dir } => reference::write(dir),
         Command::Dev(options) => wait(dev::run(options)),
         Command::Drill(options) => {
             wait(drill::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))

@@ -38,17 +38,20 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use hayloft_common::config::{GatewayAdmin, Secret};
 use hayloft_common::telemetry::metric::{CONTENT_TYPE, Metrics};
-use hayloft_proto::admin::{Endpoint, ErrorBody};
+use hayloft_proto::admin::{Endpoint, ErrorBody, openapi};
 use hayloft_proto::agree::AgreeError;
 use hayloft_proto::membership::Membership;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 pub(crate) use state::Holder;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Longest request body, in bytes.
 const MAX_BODY: usize = 1 << 20;
+
+/// Built once, because anyone may request it.
+static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| openapi::document().to_string().into());
 
 /// The admin port of a gateway.
 pub struct Admin {
@@ -247,6 +250,9 @@ impl Admin {
         match (request.method(), path) {
             (&Method::GET, "/health") => return Ok(self.health()),
             (&Method::GET, "/metrics") => return self.render_metrics(bearer(&request)).await,
+            (&Method::GET, openapi::PATH) => {
+                return Ok(response(StatusCode::OK, "application/json", OPENAPI.clone()));
+            }
             (&Method::GET, "/check") => {
                 return self.check_domain(request.uri().query().unwrap_or_default()).await;
             }

@@ -1,0 +1,48 @@
+//! Describes the metrics of each daemon for the manual, including those that have no series yet.
+
+use super::metric::{
+    ApiMetrics, BlockBufferMetrics, BlockMetrics, BlockState, ClusterMetrics, CommitMetrics, Description,
+    DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, WorkerMetrics,
+    certificate_end, peer_rtt, waiting_polls,
+};
+
+/// Every metric, by the daemons that export it, sorted by name. A client test compares it with running daemons.
+#[derive(Debug)]
+pub struct Catalog {
+    pub both: Vec<Description>,
+    pub gateway: Vec<Description>,
+    pub storage: Vec<Description>,
+}
+
+impl Catalog {
+    /// Stands for the name of an HTTP port in the names of request metrics.
+    pub const PORT: &str = "PORT";
+
+    pub fn new() -> Result<Self, MetricError> {
+        let m = &Metrics::new("")?;
+        let take = || {
+            let mut registered = m.take_descriptions();
+            registered.sort();
+            registered
+        };
+        RpcMetrics::new(m)?;
+        let both = take();
+
+        ApiMetrics::new(m, Self::PORT)?;
+        BlockBufferMetrics::new(m)?;
+        ClusterMetrics::new(m)?;
+        IgnoredMetrics::new(m)?;
+        certificate_end(m)?;
+        peer_rtt(m)?;
+        waiting_polls(m)?;
+        let gateway = take();
+
+        BlockMetrics::new(m)?;
+        BlockState::new(m)?;
+        CommitMetrics::new(m)?;
+        DiskMetrics::new(m)?;
+        TableMetrics::new(m)?;
+        WorkerMetrics::new(m)?;
+        Ok(Self { both, gateway, storage: take() })
+    }
+}

@@ -1,0 +1,53 @@
+//! Metrics register once and render under the names that dashboards read.
+
+use super::*;
+
+fn all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMetrics), MetricError> {
+    RpcMetrics::new(m)?;
+    BlockMetrics::new(m)?;
+    BlockState::new(m)?;
+    BlockBufferMetrics::new(m)?;
+    CommitMetrics::new(m)?;
+    IgnoredMetrics::new(m)?;
+    certificate_end(m)?;
+    peer_rtt(m)?;
+    Ok((ApiMetrics::new(m, "s3")?, ClusterMetrics::new(m)?, DiskMetrics::new(m)?, TableMetrics::new(m)?))
+}
+
+#[test]
+fn every_family_registers_once_and_renders_with_the_names_of_dashboards() {
+    let metrics = Metrics::new("1.2.3").unwrap();
+    let (api, cluster, disk, table) = all(&metrics).unwrap();
+    api.observe("PutObject", 200, 0.02);
+    api.observe("PutObject", 503, 0.02);
+    cluster.set_replication_factor(3);
+    disk.set("data", 10, 100);
+    table.size.with_label_values(&["object"]).set(7);
+    let text = metrics.render().unwrap();
+    for line in [
+        "hayloft_build_info{version=\"1.2.3\"} 1",
+        "garage_build_info{version=\"1.2.3\"} 1",
+        "api_s3_request_counter{api_endpoint=\"PutObject\"} 2",
+        "api_s3_error_counter{api_endpoint=\"PutObject\",status_code=\"503\"} 1",
+        "api_s3_request_duration_count{api_endpoint=\"PutObject\"} 2",
+        "garage_replication_factor 3",
+        "garage_local_disk_avail{volume=\"data\"} 10",
+        "hayloft_local_disk_total{volume=\"data\"} 100",
+        "block_resync_errored_blocks 0",
+        "table_size{table_name=\"object\"} 7",
+        "cluster_available 0",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
+    }
+    assert!(all(&metrics).is_err(), "the same name twice is refused");
+}
+
+#[test]
+fn samplers_run_before_each_scrape() {
+    let metrics = Metrics::new("x").unwrap();
+    let gauges = BlockBufferMetrics::new(&metrics).unwrap();
+    let gauge = gauges.ram_buffer_free_kb.clone();
+    metrics.on_scrape(move || gauge.set(gauge.get() + 5));
+    assert!(metrics.render().unwrap().contains("block_ram_buffer_free_kb 5"));
+    assert!(metrics.render().unwrap().contains("block_ram_buffer_free_kb 10"));
+}
