@@ -31,9 +31,7 @@ pub enum Problem {
          copied from that machine?"
     )]
     AddressTaken { addr: String, other: NodeId },
-    #[error(
-        "{first} and {second} in `data_dir` are on one file system, so its free space counts twice: is a disk not mounted?"
-    )]
+    #[error("{first} and {second} in `data_dir` are on one file system: is a disk not mounted?")]
     SharedFileSystem { first: PathBuf, second: PathBuf },
     #[error(
         "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user may write there"

@@ -88,7 +88,7 @@ impl fmt::Display for Health {
                     write!(f, "read-only {until}: the file system is read-only")
                 }
             },
-            Self::Failed { reason } => write!(f, "failed, set aside {until}: {reason}"),
+            Self::Failed { reason } => write!(f, "failed, offline {until}: {reason}"),
             Self::Hanging => write!(f, "hanging: it has not answered for long; check the disk"),
         }
     }

@@ -130,7 +130,7 @@ impl BlockStore {
             let path = disk.name();
             match identify(&*disk, &identity, may_create, known_as)? {
                 Found::Failed(reason) => {
-                    tracing::error!(disk = path, reason, "data disk set aside");
+                    tracing::error!(disk = path, reason, "data disk is offline");
                     absent.push(Absent { disk, capacity, read_only, id: known_as, path, reason });
                 }
                 Found::Marked(id) => {

@@ -545,7 +545,7 @@ fn note(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
         Some(Health::Healthy) => tracing::info!(disk = name, "data disk takes writes again"),
         Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk takes no new blocks"),
-        Some(state) => tracing::error!(disk = name, %state, "data disk set aside"),
+        Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
         None => {}
     }
 }
