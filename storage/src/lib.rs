@@ -24,3 +24,6 @@ pub mod snapshot;
 pub mod space;
 pub mod tables;
 pub mod workers;
+
+// A direct dependency only so that its version is pinned: `docs/fjall.md` says why.
+use lsm_tree as _;
