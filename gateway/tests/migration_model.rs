@@ -248,7 +248,7 @@ impl Model {
             |versions| versions[0].metadata.clear(),
             Vec::clear,
         ];
-        for (number, change) in changes.into_iter().enumerate() {
+        for (number, change) in changes.into_iter().enumerate().rev() {
             change(self.world.old.state.lock().keys.get_mut(key).unwrap());
             self.world.old.state.lock().is_hostile = self.world.dice(3) == 0;
             assert!(
