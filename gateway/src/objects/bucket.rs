@@ -1,7 +1,7 @@
-//! Deleting a bucket: refused when a quorum listing shows an object, or the index an item.
+//! Deleting a bucket. This is refused if a quorum listing shows an object or a version, or the K2V index shows an item.
 //!
-//! An object put at the same moment may be lost with the bucket. Open uploads don't keep it; they are aborted, before it goes, so
-//! that who has to try again aborts the rest.
+//! An object that is written concurrently may be lost with the bucket. Open multipart uploads do not prevent the
+//! deletion. They are aborted before the bucket is removed, so that a retry after a failure can still abort the rest.
 
 use super::Objects;
 use super::types::{ListRequest, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart};
@@ -15,7 +15,7 @@ use hayloft_proto::k2v::IndexQuery;
 use std::sync::Arc;
 
 impl Objects {
-    /// Deletes a bucket that holds no object and no item, with all its names.
+    /// Deletes an empty bucket and all its aliases.
     pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
         let row = self.control.bucket_row(bucket.id()).await?;
         let bucket = Bucket { name: bucket.name.clone(), row };
@@ -35,12 +35,13 @@ impl Objects {
         let bucket = Arc::new(bucket);
         self.abort_older(&bucket, u64::MAX).await?;
         self.control.remove_bucket(&bucket.row).await?;
-        // Those that were begun meanwhile.
+        // Abort the uploads that were created in the meantime.
         self.abort_older(&bucket, u64::MAX).await?;
         Ok(())
     }
 
-    /// Aborts the uploads of a bucket that were begun before, so that the blocks of their parts are given back. How many they were.
+    /// Aborts the bucket's uploads that were created before `before_ms`, which frees the blocks of their parts. Returns
+    /// their number.
     pub async fn abort_older(&self, bucket: &Arc<Bucket>, before_ms: u64) -> Result<usize, DomainError> {
         let mut aborted = 0;
         let mut start = UploadStart::Beginning;

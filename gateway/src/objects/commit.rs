@@ -1,8 +1,21 @@
-//! Making a version visible: its row is written, unconditionally or if a condition holds.
+//! Committing a new version: writing the object's row, which makes the version visible. Its blocks and their references
+//! are stored first.
 //!
-//! A version whose references are not fresh is not committed but given a new id and new ones: the old ones may be deleted at
-//! any moment (`common/docs/garbage.md`, "References of uncommitted versions"). The same when some node may have taken the row of
-//! an earlier try: one that took it and then saw a newer row has begun to remove that version's references.
+//! A conditional PUT commits as follows:
+//!
+//! 1. `put_as` starts a `ConditionalWrite` while the body arrives. The prepare obtains promises for a ballot from a
+//!    quorum and reads the current row, on which the client's condition is checked.
+//! 2. `commit_if` runs the write with the plan `CommitVersion`. For each attempt, the plan makes sure that the version
+//!    id is usable, and builds the object's row and its companion rows with the ballot as their stamp.
+//! 3. The accept sends these rows. Each node stores them in one transaction, unless it has promised a higher ballot or
+//!    holds a row newer than the one that was checked. The PUT is committed once a quorum has stored them.
+//! 4. If the accept is refused, the driver prepares again and finds out whether the attempt took effect regardless,
+//!    because another writer built on it. If not, it checks the condition on the new row, and retries or fails.
+//! 5. `committed` determines which attempt took effect, and deletes any versions that the others created.
+//!
+//! In two cases a version gets a new id and new block references before it is sent. References that are no longer fresh
+//! may be garbage collected at any moment (`common/docs/garbage.md`, "References of uncommitted versions"). And without
+//! versioning, a node that stored an earlier attempt and then saw a newer row has begun to delete that id's references.
 
 use super::displace::{id_written, is_in_place, kept_row};
 use super::import::{Import, ImportGuard};
@@ -43,11 +56,12 @@ pub(crate) struct NewVersion {
 
 /// How a version's row is to be written.
 pub(crate) enum Write {
-    /// Whatever is there, above this stamp.
+    /// A plain write with a stamp above this one. It replaces whatever the row holds.
     Plain(Stamp),
-    /// As one more version of a small object, where no version `null` can be in its place.
+    /// A plain write that adds a version of a small object, with an id made from the write's stamp. Valid only in a
+    /// versioned bucket where the current object cannot be a `null` version, which would have to be preserved.
     OnTop,
-    /// As was promised.
+    /// A conditional write that has been started already.
     If(Box<ConditionalWrite>),
 }
 
@@ -57,19 +71,20 @@ impl From<Option<ConditionalWrite>> for Write {
     }
 }
 
-/// A version as it goes into the row.
+/// A version in the form in which it is stored, with what its attempts need.
 struct Prepared<'a> {
     bucket: &'a Bucket,
     key: &'a str,
     owner: BlockOwner,
     version: ObjectVersion,
-    /// Blocks that are stored, if the version has any.
+    /// The version's stored blocks and the age of their references. `None` for inline data.
     referred: Option<Referred>,
     keeps: Keeps,
     guard: Option<Arc<dyn ImportGuard>>,
 }
 
 impl Prepared<'_> {
+    /// The rows of one attempt: the object's row first, then its companions.
     fn rows(&self, stamp: Stamp, others: Vec<RowBytes>) -> Vec<RowBytes> {
         let state = ObjectState::Live(Box::new(self.version.clone()));
         let mut rows = vec![row_bytes(&object_row(self.bucket, self.key, stamp, state))];
@@ -79,10 +94,11 @@ impl Prepared<'_> {
 }
 
 impl Objects {
-    /// Writes a version's row, with `others` (made for its stamp) in the same transaction. `fresh` makes the version
-    /// id of a retry.
+    /// Commits a version. `others` builds, for a given stamp, companion rows that are written in the same transaction.
+    /// `fresh` generates a version id when the present one can no longer be used.
     ///
-    /// What a plain write does not need is boxed: this future is moved several times, with room for all that it might await.
+    /// Paths that a plain write does not take are boxed, because this future is moved several times and is as large as
+    /// the largest future that it awaits.
     #[tracing::instrument(level = "debug", name = "object insert", skip_all)]
     pub(crate) async fn commit(
         &self,
@@ -143,7 +159,8 @@ impl Objects {
                 let mut repeats = Repeats::new(&self.rows);
                 while let Err(error) = self.commit_plain(&mut prepared, floor, &fresh, &others).await {
                     repeats.allow_after(error)?;
-                    // What the first try left may have been seen, and be on its way out.
+                    // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
+                    // references.
                     self.usable(&mut prepared, true, &fresh).await?;
                 }
             }
@@ -151,7 +168,8 @@ impl Objects {
         Ok(PutDone { version: VersionName::of(prepared.version.id), etag, checksum, modified_ms, size })
     }
 
-    /// Writes a version together with its only block, where one node keeps everything. False: not done; then nothing is written.
+    /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
+    /// false if nothing was written; the caller then stores the block and the row separately.
     async fn commit_whole(
         &self,
         prepared: &Prepared<'_>,
@@ -172,7 +190,8 @@ impl Objects {
         Ok(false)
     }
 
-    /// Gives the version another id if its own can't be used (any more).
+    /// Gives the version a new id and new block references if its id is spent (`burnt`) or its references are not
+    /// fresh.
     async fn usable(
         &self,
         prepared: &mut Prepared<'_>,
@@ -188,7 +207,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Writes the row whatever is there.
+    /// Commits with a plain write. If that is refused as outdated and no node stored it, it is retried with a higher
+    /// stamp. If some node may have stored it, it continues as a conditional write, so that it is not applied twice.
     async fn commit_plain(
         &self,
         prepared: &mut Prepared<'_>,
@@ -218,7 +238,8 @@ impl Objects {
         }
     }
 
-    /// Gives a version that is to be kept its place above all others of its key. What it displaces, if that has to be kept.
+    /// With versioning enabled, makes sure that the version's id sorts above all earlier versions of the key, replacing
+    /// the id if necessary. Returns the row that this write needs for the `null` version, if any.
     async fn take_place(
         &self,
         prepared: &mut Prepared<'_>,
@@ -233,14 +254,16 @@ impl Objects {
         self.displaced(prepared.bucket, prepared.key, prepared.keeps, write.row()).await
     }
 
-    /// A write took effect, perhaps not by its last try.
+    /// Finishes a write that took effect, possibly through an earlier attempt: adopts the version id of that attempt,
+    /// and deletes the versions that the other attempts created.
     async fn committed(
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
         tries: &[(Stamp, VersionId)],
     ) -> Result<(), DomainError> {
-        // A client that reuses the id of an earlier call for another body is no retry of that call.
+        // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
+        // reuses the token with a different body is not a retry of it, and must not report success.
         let earlier = write.row().filter(|row| tries.is_empty() && write.written() == Some(row.stamp));
         if earlier.and_then(ObjectRow::live).is_some_and(|stored| stored.etag != prepared.version.etag) {
             return Err(DomainError::Conflict);
@@ -249,7 +272,8 @@ impl Objects {
         self.end_tries(prepared.bucket, prepared.key, tries, prepared.version.id).await
     }
 
-    /// See [`Write::OnTop`].
+    /// Commits as [`Write::OnTop`] describes. If nodes refuse the plain write, it becomes the first attempt of a
+    /// conditional one.
     async fn commit_on_top(
         &self,
         prepared: &mut Prepared<'_>,
@@ -266,7 +290,8 @@ impl Objects {
         self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
     }
 
-    /// Commits through a conditional write. `tries` has the stamp and version id of each attempt that was sent already.
+    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `tries`
+    /// has the stamp and version id of each attempt that was sent already.
     async fn commit_if(
         &self,
         prepared: &mut Prepared<'_>,
@@ -283,7 +308,8 @@ impl Objects {
     }
 }
 
-/// Makes a new version the current object, and keeps the version `null` that it replaces where versioning requires that.
+/// Makes a new version the current object, and preserves the `null` version that it replaces if versioning requires
+/// that.
 struct CommitVersion<'a, 'p, F, O> {
     objects: &'a Objects,
     prepared: &'a mut Prepared<'p>,
@@ -321,10 +347,12 @@ where
         let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
         let mut companions = (self.others)(stamp);
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        // If no node can hold an earlier attempt, there is nothing of it to clean up.
         if !write.was_tried() {
             self.tries.clear();
         }
         self.tries.push((stamp, version.id));
+        // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
         if version.id.is_name() && !self.objects.blocks.config.leaves_tries {
             let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(

@@ -1,16 +1,19 @@
 //! Completing a multipart upload.
 //!
-//! The object's version id is the upload's id with fresh random last bytes ([`version_of`]): so a complete that is
-//! repeated after its answer got lost is recognised by the object it made, and yet each attempt refers to blocks
-//! under an id of its own. That matters: references of an attempt that failed may be dropped as abandoned, and a
-//! dropped reference never comes back. No table of finished uploads is needed; the first 12 bytes of an upload's id are the time and 6 random ones.
+//! The object's version id is the first 12 bytes of the upload id (the time and 6 random bytes), followed by new random
+//! bytes ([`version_of`]). The shared prefix lets a request that is retried after a lost response recognize the object
+//! that it created, without a table of completed uploads. The random suffix gives each attempt its own block
+//! references. That is necessary because the references of a failed attempt may be deleted as abandoned, and a deleted
+//! reference never comes back. With versioning enabled the id must encode the version's position instead, so a stored
+//! header names the upload.
 //!
-//! Order: (1) upload, parts and the present object are read; meanwhile, if this gateway took the parts in, their
-//! blocks already get references of the new version (given up if the stored parts turn out to be others). (2) The
-//! remaining blocks get theirs, manifest rows are written. (3) One transaction writes the object's row and closes the
-//! upload. So 2 R + what (2) needs: nothing more when the parts came through this gateway and no manifest is needed, else
-//! 1 R (2 if a part has a manifest of its own).
-//! Memory: 36 bytes a block.
+//! 1. The upload, its parts and the current object are read. Concurrently, the blocks of parts that this gateway
+//!    received get references for the new version. These are abandoned if the stored parts turn out to be different.
+//! 2. The remaining blocks get their references, and manifest rows are written.
+//! 3. One transaction writes the object's row and closes the upload.
+//!
+//! Steps 1 and 3 take one round trip each. Step 2 takes none if all parts came through this gateway and no manifest is
+//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 36 bytes per block.
 
 use super::commit::{NewVersion, Write};
 use super::import::Import;
@@ -40,7 +43,7 @@ use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Bytes of an upload's id that its object's version id repeats.
+/// The length of the prefix that an object's version id shares with its upload id.
 const SHARED: usize = 12;
 
 /// A version id for one attempt at completing `upload`.
@@ -50,15 +53,16 @@ fn version_of(upload: UploadId, nonce: u64) -> VersionId {
     id
 }
 
-/// Whether `version` is what completing `upload` made.
+/// Whether `version` was generated for an attempt to complete `upload`.
 fn completes(upload: UploadId, version: VersionId) -> bool {
     upload.0[..SHARED] == version.0[..SHARED]
 }
 
-/// Among the headers of an object that was made of parts where versions are kept: the upload. (Their ids say something else.)
+/// The stored header that names the upload of a multipart object in a versioned bucket, where the version id cannot.
 pub(crate) const UPLOAD: &str = "hayloft-upload";
 
-/// What completing the upload made, if `row` is that. A repeated request must state the right checksum too.
+/// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
+/// the right checksum.
 fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<PutDone>, DomainError> {
     let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
@@ -82,7 +86,7 @@ fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<
     }))
 }
 
-/// Parts whose blocks got references of `version` already (not before `since`), and under which part id.
+/// Parts whose blocks were given references for `version` speculatively, no earlier than `since`.
 struct Early {
     version: VersionId,
     parts: BTreeMap<u16, KnownPart>,
@@ -90,8 +94,8 @@ struct Early {
 }
 
 impl Early {
-    /// Whether these are the parts that the object is made of. Else the version has references to blocks that are none
-    /// of it, which nobody would ever drop once it is committed.
+    /// Whether all these parts belong to the object. If not, `version` must not be committed: it has references to
+    /// blocks that the object does not contain, and nothing would ever delete them.
     fn are_in(&self, chosen: &[(u16, &PartVersion)]) -> bool {
         let same =
             |(number, part): &&(u16, &PartVersion)| self.parts.get(number).is_some_and(|k| k.id == part.id);
@@ -99,7 +103,7 @@ impl Early {
     }
 }
 
-/// What the parts come to.
+/// The object's attributes, computed from its parts.
 struct Assembly {
     size: u64,
     etag: String,
@@ -123,7 +127,7 @@ fn check_order(parts: &[NamedPart]) -> Result<Vec<u16>, DomainError> {
         .collect()
 }
 
-/// Checks the parts named against those stored.
+/// Matches the parts that the request names with the stored ones, and checks their `ETag`s, checksums and minimum size.
 fn choose<'a>(
     named: &[NamedPart],
     numbers: &[u16],
@@ -215,7 +219,7 @@ fn assemble(
     }
     let checksum = match open.checksum {
         Some(wanted) => Some(checksum_of(wanted, parts)?),
-        // Nobody asked for one, but the parts may all have the usual one.
+        // The upload requested no checksum, but all parts may have the default one.
         None => checksum_of((USUAL_CHECKSUM, ChecksumKind::FullObject), parts).ok(),
     };
     let entry = |(number, part): &(u16, &PartVersion)| PartEntry {
@@ -231,13 +235,13 @@ fn assemble(
 }
 
 impl Objects {
-    /// Makes the object of the parts named; the others are dropped. A repeat of a complete that went through answers
-    /// success again, as long as the object is there.
+    /// Creates the object from the named parts and discards the others. Retrying a request that succeeded succeeds
+    /// again, as long as its object is still current.
     pub async fn complete_upload(&self, complete: CompleteUpload) -> Result<PutDone, DomainError> {
         self.complete_upload_if(complete, None::<Condition>).await
     }
 
-    /// As [`Objects::complete_upload`], if `condition` holds of what is there. If it does not, the upload stays open.
+    /// As [`Objects::complete_upload`], if `condition` holds for the current object. Otherwise the upload stays open.
     pub async fn complete_upload_if(
         &self,
         complete: CompleteUpload,
@@ -251,7 +255,7 @@ impl Objects {
             ) => error,
             other => return other,
         };
-        // What is in the way may be what an earlier try of just this made.
+        // The object that failed the condition may be the result of an earlier request to complete this same upload.
         self.made(&complete).await?.ok_or(refused)
     }
 
@@ -267,7 +271,7 @@ impl Objects {
         let keeps = self.control.keeps(target.bucket.id()).await?;
         let is_plain = condition.is_none() && keeps == Keeps::Nothing;
         let floor = async {
-            // A promise says as well what to go above.
+            // A plain write reads the stamp that it must exceed. A conditional write learns it from its prepare.
             let present =
                 if is_plain { self.row(Reading::Plain, &target.bucket, &target.key).await? } else { None };
             Ok(present.map_or(Stamp::ZERO, |row| row.stamp))
@@ -312,26 +316,29 @@ impl Objects {
         self.commit(new, write, fresh, |stamp| vec![closed(&open.row, Some(stamp))]).await
     }
 
-    /// The object, if it is what a complete of this upload made. It is on a write quorum then.
+    /// The current object, if completing this upload created it. The monotonic read makes sure that it is on a write
+    /// quorum.
     async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
         let target = &complete.target;
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
         made_by(complete, object.as_ref())
     }
 
-    /// The answer to a complete of an upload that is closed: what an earlier complete made, if it is still there.
+    /// Answers a request to complete an upload that is already closed. It succeeds if an earlier request created the
+    /// current object.
     ///
-    /// The earlier one may have had no answer because only few nodes took what it wrote. The closed row may then
-    /// come (or be carried by repairs) to this read's quorum without the object's row, which still is the winner once
-    /// it spreads. The closed row tells its stamp: while the object is older, the outcome is not known.
+    /// The earlier request may have failed because its write reached too few nodes. This read's quorum may then have
+    /// the closed upload row, directly or through repair, but not the object's row, which will still win once it
+    /// spreads. The closed row records the stamp of that object's row. While the current row is older, the outcome is
+    /// unknown.
     async fn completed_before(
         &self,
         complete: &CompleteUpload,
         closed: Option<UploadRow>,
     ) -> Result<PutDone, DomainError> {
         let target = &complete.target;
-        // Read again: the first read may have come before the commit that closed the upload. What success is answered
-        // for must be on a write quorum.
+        // Read again, because the first read may have preceded the commit that closed the upload. The read is monotonic
+        // because success may only be reported for an object that is on a write quorum.
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
         if let Some(done) = made_by(complete, object.as_ref())? {
@@ -345,7 +352,8 @@ impl Objects {
         }
     }
 
-    /// The stored parts among `numbers` (ascending). 1 R: ranges of numbers are read side by side.
+    /// Reads the stored parts in the ranges that `numbers` (ascending) span. One round trip: the ranges are read
+    /// concurrently.
     async fn stored_parts(
         &self,
         target: &UploadRef,
@@ -360,7 +368,8 @@ impl Objects {
         Ok(rows.into_iter().flatten().map(|row| (row.number, row)).collect())
     }
 
-    /// Refers to the blocks of parts that this gateway remembers, before it is known that they are the stored ones.
+    /// Speculatively adds references to the blocks of the parts in this gateway's cache, before the stored parts are
+    /// known.
     async fn refer_known(&self, target: &UploadRef, numbers: &[u16]) -> Result<Early, DomainError> {
         let early = self.nothing_early(target);
         let parts: BTreeMap<_, _> =
@@ -369,19 +378,20 @@ impl Objects {
             parts.values().flat_map(|part: &KnownPart| part.blocks.iter().copied()).collect();
         match self.blocks.refer(early.version, &owner(&target.bucket, &target.key), &blocks).await {
             Ok(since) => Ok(Early { parts, since, ..early }),
-            // What was remembered may be gone by now; what is stored decides.
+            // A cached part may have been replaced and its blocks deleted. Fall back to the stored parts.
             Err(DomainError::Damaged { .. }) => Ok(self.nothing_early(target)),
             Err(error) => Err(error),
         }
     }
 
-    /// A version that has no references yet.
+    /// A new version id without any speculative references.
     fn nothing_early(&self, target: &UploadRef) -> Early {
         let version = version_of(target.upload, self.rows.env.random_u64());
         Early { version, parts: BTreeMap::new(), since: Moment::now(&self.rows.env) }
     }
 
-    /// All blocks in order, each with a reference of the version that `early` names; manifest rows written if needed.
+    /// Lists the object's blocks in order, adds the references that `early` lacks, and writes manifest rows if the list
+    /// does not fit in the object's row.
     async fn gather(
         &self,
         target: &UploadRef,

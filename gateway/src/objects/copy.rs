@@ -1,7 +1,8 @@
-//! Copies within the cluster: inline data goes into the new row, blocks get references of the new version.
+//! Server-side copies. Inline data is copied into the new row; blocks only get references for the new version.
 //!
-//! No data moves and 2 R (references, row; inline: 1), unless a checksum is asked for that can't be derived from the source's:
-//! then the data is read through this gateway once, to compute it. The ETag and the part sizes stay the source's.
+//! A copy takes two round trips, for the references and the row, or one if the data is inline. No blocks are
+//! transferred, unless the request asks for a checksum that cannot be derived from the source's. The gateway then reads
+//! the data once to compute it. The copy keeps the source's ETag and part sizes.
 
 use super::Objects;
 use super::commit::NewVersion;
@@ -39,7 +40,7 @@ impl Objects {
         self.copy_if(source, copy, None::<Condition>).await
     }
 
-    /// As [`Objects::copy`], if `condition` holds of what is there in the place of the copy.
+    /// As [`Objects::copy`], if `condition` holds for the current object at the destination.
     pub async fn copy_if(
         &self,
         source: &ObjectHead,
@@ -49,7 +50,8 @@ impl Objects {
         check_key(&copy.key)?;
         let _room = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
         let keeps = self.control.keeps(copy.bucket.id()).await?;
-        // Before the condition is looked at: the id is to be older than the write.
+        // Generated before the write begins, because the time in a version id must not be later than the write's
+        // ballot.
         let version = self.new_version_in(keeps);
         let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), keeps);
         let (write, (content, checksum)) =
@@ -58,7 +60,7 @@ impl Objects {
         let algorithm = |sum: &Option<Checksum>| sum.as_ref().map(|sum| sum.algorithm);
         let mut parts = from.parts.clone();
         if algorithm(&checksum) != algorithm(&source.checksum()) {
-            // Those of the parts are of the source's algorithm.
+            // The checksums of the parts use the source's algorithm, so they no longer apply.
             for part in &mut parts {
                 part.checksum = None;
             }
@@ -81,7 +83,7 @@ impl Objects {
         self.commit(new, write.into(), || self.new_version_in(keeps), |_| Vec::new()).await
     }
 
-    /// What the copy is to hold, and its checksum.
+    /// Returns the content and checksum of the copy, and adds references for `version` to the source's blocks.
     async fn copy_content(
         &self,
         source: &ObjectHead,
@@ -121,7 +123,6 @@ impl Objects {
         Ok(all.into_iter().map(|piece| piece.entry).collect())
     }
 
-    /// The bytes of a range of a source.
     pub(crate) fn read_source(
         &self,
         source: &ObjectHead,
@@ -130,7 +131,7 @@ impl Objects {
         Ok(read::read(self.blocks.clone(), source.version.id, &source.detail()?.data, range, None))
     }
 
-    /// Digests of a range of a source, by reading it.
+    /// Reads a range of the source to compute its digests.
     pub(crate) async fn digest(
         &self,
         source: &ObjectHead,

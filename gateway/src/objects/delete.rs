@@ -1,5 +1,8 @@
-//! Deleting objects: a tombstone takes the place of the row. 1 R, 2 with a condition; many at once 1 for each index shard, side
-//! by side. Where versions are kept a delete marker is written along with the tombstone: 2 R where the object may be a version `null`.
+//! Deleting objects by replacing their row with a tombstone.
+//!
+//! A delete takes one round trip, or two with a condition. A batch takes one per index shard, all concurrently. In a
+//! versioned bucket a delete marker is written with the tombstone, which takes two round trips if the current object
+//! may be a `null` version.
 
 use super::Objects;
 use super::delete_batch::Entry;
@@ -20,7 +23,7 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a delete marker has in the place of a version.
+/// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
     let detail = ObjectDetail { headers: Vec::new(), checksum: None, parts: Vec::new(), data };
@@ -86,12 +89,12 @@ impl Plan for AddMarker<'_> {
 }
 
 impl Objects {
-    /// Succeeds also when there is nothing.
+    /// Deletes the current object. Succeeds if there is none.
     pub async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
         self.delete_if(bucket, key, None::<Condition>).await
     }
 
-    /// As [`Objects::delete`], if `condition` holds of what is there.
+    /// As [`Objects::delete`], if `condition` holds for the current object.
     pub async fn delete_if(
         &self,
         bucket: &Bucket,
@@ -104,7 +107,7 @@ impl Objects {
             .map(drop)
     }
 
-    /// Deletes an object, or one version of it for good.
+    /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
         check_key(&deletion.key)?;
         let keeps = self.control.keeps(bucket.id()).await?;
@@ -125,7 +128,8 @@ impl Objects {
         }
     }
 
-    /// Puts a delete marker on top of what is kept; with `only`, if that is still the object's version.
+    /// Adds a delete marker as the latest version. With `only`, does nothing unless that version is still the current
+    /// object.
     pub(super) async fn mark_deleted(
         &self,
         bucket: &Bucket,
@@ -163,13 +167,14 @@ impl Objects {
         self.rows.put(&reads, |stamp| keys.iter().map(|key| tombstone(bucket, key, stamp)).collect()).await
     }
 
-    /// One outcome for each key, in order.
+    /// Deletes the current object of each key. Returns the outcomes in the same order.
     pub async fn delete_many(&self, bucket: &Bucket, keys: Vec<String>) -> Vec<DeleteOutcome> {
         let whole = |key| Deletion { key, ..Deletion::default() };
         self.remove_many(bucket, keys.into_iter().map(whole).collect()).await
     }
 
-    /// As [`Objects::remove`], for many. Those that don't depend on what is there go together.
+    /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per
+    /// shard.
     pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
         let keeps = self.control.keeps(bucket.id()).await;
         let is_plain = |deletion: &Deletion| {

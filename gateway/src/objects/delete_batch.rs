@@ -16,7 +16,7 @@ use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::iter;
 
-/// Versions deleted by one write. Their rows are held in memory, and are written back if the write has to be withdrawn.
+/// The most versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
 const VERSIONS_PER_WRITE: usize = 32;
 
 /// A deletion and its position in the request.
@@ -132,7 +132,7 @@ impl Objects {
         let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
         let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
         write.restore_on_abort(stored.clone());
-        // Read anew: another gateway may have taken a snapshot just now.
+        // Bypass the cache: another gateway may have just taken a snapshot.
         let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
         if snapshots.is_some_and(|snapshots| !snapshots.snapshots.is_empty()) {
             return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! Deleting one version of an object for good, unless a lock or a snapshot keeps it.
+//! Permanently deleting one version of an object, unless Object Lock or a snapshot protects it.
 
 use super::Objects;
 use super::displace::{if_locked, kept_row};
@@ -10,12 +10,11 @@ use crate::error::DomainError;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::schema::{Headers, Lock, ObjectRow, ObjectState, ObjectVersion, Slot};
 
-/// The end of a version.
+/// The rows that delete a version, and what the caller needs to know before it writes them.
 struct Removal {
     rows: Vec<ObjectRow>,
-    /// It is retained still, and may be deleted all the same: first its retention has to end.
+    /// The version is under a governance retention that the caller may bypass. The retention has to be removed first.
     is_retained: bool,
-    /// Of a delete marker.
     is_marker: bool,
     is_latest: bool,
 }
@@ -77,7 +76,7 @@ impl Plan for RemoveVersion<'_> {
     }
 }
 
-/// Refuses what would delete a version that is locked.
+/// Fails if a retention or legal hold protects the version. `bypass` overrides a governance retention.
 pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(), DomainError> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let why = detail.and_then(|detail| Lock::of(&detail.headers).keeps(now_ms, bypass));
@@ -85,7 +84,7 @@ pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(
 }
 
 impl Objects {
-    /// Ends a governance before its time.
+    /// Removes a governance retention early, unless the version is also protected in a way that cannot be bypassed.
     async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<(), DomainError> {
         let now_ms = self.rows.env.wall_millis();
         let change = |headers: &mut Headers| {
@@ -98,8 +97,8 @@ impl Objects {
         self.change_headers(bucket, key, Some(name), change).await.map(drop)
     }
 
-    /// Deletes a version, or a delete marker, for good, unless it is locked. If it was the latest, the one before takes its
-    /// place. It stays if it is not of the kind `only`. 3 R, or 4.
+    /// Permanently deletes a version or a delete marker, unless it is locked. If it was the latest, the previous
+    /// version takes its place. Does nothing if it is not of the kind `only`. Three or four round trips.
     pub(super) async fn remove_version(
         &self,
         bucket: &Bucket,
@@ -126,7 +125,8 @@ impl Objects {
         }
     }
 
-    /// The newest that is kept besides what is to go. What is newer than the object belongs to tries that have not taken effect.
+    /// The newest version or delete marker other than the one in the slot `goes`. Rows newer than the current object
+    /// are ignored, because they belong to attempts that have not taken effect.
     pub(super) async fn newest_left(
         &self,
         bucket: &Bucket,
@@ -141,7 +141,8 @@ impl Objects {
         self.newest_kept(bucket, key, is_left).await
     }
 
-    /// The object that a delete marker hides which is gone: of its removal only a part was carried out.
+    /// Detects a partly applied removal of a delete marker: the marker is gone, but the object's row is still a
+    /// tombstone. Returns the row that makes the newest version current again.
     async fn uncovered(
         &self,
         bucket: &Bucket,
@@ -156,7 +157,8 @@ impl Objects {
         Ok(next.map(|next| object_row(bucket, key, write.stamp(), next.state)))
     }
 
-    /// What deletes a version. It is looked at under `write`: so a lock that was set before counts, and none can be set any more.
+    /// Checks that a version may be deleted, and builds the rows that delete it. The version was read under `write`, so
+    /// any lock set earlier is seen, and none can be set unnoticed before the attempt commits.
     async fn removal(
         &self,
         bucket: &Bucket,
@@ -182,7 +184,8 @@ impl Objects {
             (Some(object), Some(row)) if !is_named(object, name) => (false, row.state.clone()),
             (None, _) if !is_marker => (false, ObjectState::Tombstone),
             _ => {
-                // What is left takes its place, unless that says that the object was deleted.
+                // The newest remaining version becomes current. If that is a delete marker or there is none, the key
+                // has no object.
                 let next = self.newest_left(bucket, key, write, Some(slot)).await?;
                 let next = next.as_ref().and_then(ObjectRow::live);
                 let is_above = |next| version.live().is_some_and(|version| born(version) > born(next));

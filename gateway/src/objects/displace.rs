@@ -1,5 +1,5 @@
-//! What a write of an object has to take care of where versions are kept: its own version's place among them, and the version
-//! `null`, which has no row of its own yet when it is replaced for the first time.
+//! The extra work of a write in a versioned bucket: ordering its version above the others, deleting the versions of its
+//! failed attempts, and preserving the `null` version, which has no row of its own until it is first replaced.
 
 use super::Objects;
 use super::row::{object_row, owner, read_object};
@@ -14,7 +14,7 @@ use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectRow, ObjectSt
 use hayloft_common::stamp::Stamp;
 use std::iter;
 
-/// A row of a kept version.
+/// Builds the row of a version or delete marker in `slot`.
 pub(super) fn kept_row(
     bucket: &Bucket,
     key: &str,
@@ -35,36 +35,38 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
     )
 }
 
-/// The row of a version, if it is locked: it goes along with what ends it, so that also a node that missed the lock can judge.
+/// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
+/// node that missed the lock can still enforce it.
 pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let is_locked = detail.is_some_and(|detail| Lock::of(&detail.headers) != Lock::default());
     is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
 }
 
-/// Whether an id has its place where a write has its own: above all that was written before, and below all that will be.
+/// Whether `id` sorts above every earlier version of the key and not above this attempt's ballot, and so below all
+/// later ones.
 pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
-    // As far as stamps fit into ids.
+    // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let fitted = |stamp| VersionId::kept(stamp);
     id.is_name() && fitted(write.standing()) < id && id <= fitted(write.stamp())
 }
 
-/// The id under which a write took effect, of those that its tries had.
+/// The version id under which a write took effect. `tries` has the stamp and id of each of its attempts.
 pub(super) fn id_written(write: &ConditionalWrite, tries: &[(Stamp, VersionId)]) -> Option<VersionId> {
     let Some(stamp) = write.written() else {
-        // Its version was found as the object.
+        // No accept is known to have succeeded, but the version of one attempt was found as the current object.
         let object = write.row()?.live()?.id;
         return tries.iter().any(|(_, id)| *id == object).then_some(object);
     };
     let of_try = tries.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
-    // Done before, through another gateway.
+    // An earlier request with the same idempotency token may have written the row, possibly through another gateway.
     let before = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
     of_try.or(before.map(|version| version.id))
 }
 
 impl Objects {
-    /// To be called when all gateways know that a bucket keeps versions. If it is empty then, no write will have a version `null` to
-    /// take care of, and none needs to look for one.
+    /// Records that a bucket has no `null` versions if it is empty, which lets later writes skip the check for one.
+    /// Must be called only after all gateways know that versioning is enabled.
     pub async fn versioning_began(&self, bucket: &Bucket) -> Result<(), DomainError> {
         let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
             return Ok(());
@@ -76,8 +78,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Ends the versions that other tries of a write made than the one which took effect, as `id`. Not before that is certain: a try that
-    /// seemed to have come to nothing may take effect after all.
+    /// Deletes the versions that a write's attempts created, except `id`, the one that took effect. Must be called only
+    /// when that outcome is certain, because an attempt that seemed to have failed can still take effect.
     pub(super) async fn end_tries(
         &self,
         bucket: &Bucket,
@@ -97,7 +99,8 @@ impl Objects {
             slots.iter().map(ended).collect()
         };
         match self.write_beside(bucket, key, ended).await {
-            // A version that is born locked stays, also if it is one too many: the write is done.
+            // A version that was created with a lock cannot be deleted. The duplicate stays, and the write has still
+            // succeeded.
             Err(DomainError::Locked { .. }) => Ok(()),
             ended => ended,
         }
@@ -119,7 +122,8 @@ impl Objects {
         write.run(&mut plan).await.map(drop)
     }
 
-    /// The row that has to be written along with what replaces `current`, but for its stamp.
+    /// The row for the `null` version that must accompany a write which replaces `current`, if any. The caller sets its
+    /// stamp.
     pub(super) async fn displaced(
         &self,
         bucket: &Bucket,
@@ -130,7 +134,7 @@ impl Objects {
         let row = |state| Some(kept_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
         match keeps {
             Keeps::Nothing => Ok(None),
-            // Whatever comes is the new version `null`.
+            // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.
             Keeps::Null => Ok(row(ObjectState::Tombstone)),
             Keeps::Versions => {
                 let is_null =
@@ -144,7 +148,8 @@ impl Objects {
         }
     }
 
-    /// The version `null` with references of its own: those that it has end with the object's row.
+    /// Copies the `null` version under the new `id`, with its own block references. The existing references are deleted
+    /// when the object's row is replaced.
     async fn keep_null(
         &self,
         bucket: &Bucket,

@@ -1,4 +1,4 @@
-//! Deleting what has come of age, if it is still what it was when that was found.
+//! Lifecycle expiration: deleting objects and versions, provided that they have not changed since they were listed.
 
 use super::Objects;
 use super::delete_version::check_lock;
@@ -16,7 +16,8 @@ use hayloft_proto::message::table::ReadRow;
 use std::collections::BTreeMap;
 
 impl Objects {
-    /// Deletes objects as their owner would, `at_once` at a time, if they still are what was found. Says how many were.
+    /// Deletes the listed objects as a client's delete would, skipping those that have changed. With versioning, it
+    /// adds delete markers, `at_once` at a time. Returns the number deleted.
     pub async fn expire(
         &self,
         bucket: &Bucket,
@@ -40,8 +41,8 @@ impl Objects {
         Ok(all(shards.collect()).await?.into_iter().sum())
     }
 
-    /// Of a bucket that keeps no versions: each object gets a tombstone right above its row, so what was written since is above that, and
-    /// stays. 1 R for all.
+    /// Expires objects of an unversioned bucket, in one round trip for all. Each tombstone gets the stamp immediately
+    /// above that of the listed row, so any write since the listing has a higher stamp and survives.
     async fn expire_shard(
         &self,
         bucket: BucketId,
@@ -62,7 +63,7 @@ impl Objects {
                 return Ok(rows.len() as u64);
             }
         }
-        // One of them at least is not what it was.
+        // At least one row may have changed, so each object is deleted by a conditional write of its own.
         let one = |entry: VersionEntry| async move {
             self.delete_if_still(bucket, shard, &entry.key, entry.version.id).await
         };
@@ -70,7 +71,7 @@ impl Objects {
         Ok(deleted.into_iter().filter(|deleted| *deleted).count() as u64)
     }
 
-    /// Deletes a version for good, if it is still of that kind. 3 R, or 4.
+    /// Permanently deletes a version if it is still of the kind `only`. Three or four round trips.
     pub async fn expire_version(
         &self,
         bucket: &Bucket,
@@ -82,7 +83,8 @@ impl Objects {
         self.remove_version(bucket, name, &deletion, only).await.map(drop)
     }
 
-    /// Puts a tombstone in the place of an object that keeps no versions, if it still has this one. 2 R.
+    /// Replaces an unversioned object with a tombstone if `version` is still current, and returns whether it did. Fails
+    /// if the object is locked. Two round trips.
     pub(super) async fn delete_if_still(
         &self,
         bucket: BucketId,
@@ -113,7 +115,7 @@ impl Objects {
     }
 }
 
-/// The object's row, if it still has that version.
+/// The object's row, if `version` is still its current version.
 fn still_its(row: Option<&Governed>, version: VersionId) -> Option<&ObjectRow> {
     match row {
         Some(Governed::Object(row)) => {

@@ -1,6 +1,7 @@
-//! Reading an object: its head, and then its bytes.
+//! GetObject and HeadObject.
 //!
-//! Round trips: head 1; open 1, with the first block on its way after the first reply, so first byte in 1 R for any size.
+//! Both take one round trip. A GET starts to fetch the first block as soon as the first replica has returned the row,
+//! while it waits for the quorum, so the first byte arrives after one round trip for an object of any size.
 
 use super::Objects;
 use super::row::{check_key, read_object};
@@ -18,7 +19,7 @@ use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Reads a range of an object that is not stored here.
+/// Reads a range of an object from outside this cluster.
 type ExternalReader = Box<dyn FnOnce(Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> + Send>;
 
 enum Source {
@@ -26,7 +27,7 @@ enum Source {
     External(ExternalReader),
 }
 
-/// An object opened for reading: its head, and then any range of its bytes.
+/// An object opened for reading: its metadata, and access to any range of its bytes.
 pub struct OpenObject {
     pub head: ObjectHead,
     source: Source,
@@ -41,8 +42,8 @@ impl OpenObject {
         Self { head, source: Source::External(reader) }
     }
 
-    /// The bytes of `range` (of the whole object; cut at its size), verified. Fails only when every copy of a block
-    /// is missing, damaged or out of reach; then the stream ends with the error.
+    /// Streams the verified bytes of `range`, which is relative to the whole object and clamped to its size. The stream
+    /// ends with an error only if every replica of a block is missing, corrupt or unreachable.
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> {
         let range = range.start..range.end.min(self.head.version.size);
         match (self.source, &self.head.version.detail) {
@@ -55,7 +56,7 @@ impl OpenObject {
     }
 }
 
-/// Part `number` of an object: its place in it.
+/// The position of part `number` within an object.
 fn part_view(version: &ObjectVersion, number: u16) -> Result<PartView, DomainError> {
     let parts = version.detail.as_ref().map_or(&[][..], |d| &d.parts);
     if parts.is_empty() && number == 1 {
@@ -84,7 +85,7 @@ pub(super) fn head_of(
 }
 
 impl Objects {
-    /// As [`Objects::open_at`] for a reader of everything.
+    /// As [`Objects::open_at`], for a caller that will read from the beginning to the end.
     pub async fn open(
         &self,
         bucket: &Bucket,
@@ -94,9 +95,9 @@ impl Objects {
         self.open_at(bucket, key, part, Some(0..u64::MAX)).await
     }
 
-    /// For GET: reads the row by quorum and, on the strength of the first reply, begins to fetch the first block of `wanted`
-    /// (counted from the part's start if a part is asked for; it may end beyond the last byte). `None`: not known;
-    /// nothing is fetched early.
+    /// Opens an object for GET. It reads the row from a quorum, and uses the first reply to prefetch the first block of
+    /// `wanted`. That range is relative to the part if one is requested, and may extend past the end. If it is `None`,
+    /// nothing is prefetched.
     pub async fn open_at(
         &self,
         bucket: &Bucket,
@@ -120,7 +121,8 @@ impl Objects {
             Box::pin(self.rows.repaired(reading, asked, &replies)).await?
         };
         let head = head_of(row, key, part)?;
-        // A block is named by its hash: if the guess was stale, reading takes the prefetched one only if it is right.
+        // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the
+        // expected one.
         Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
     }
 
@@ -139,7 +141,7 @@ impl Objects {
         Some(Fetch::start(&self.blocks, piece, claim))
     }
 
-    /// For HEAD: fetches no data.
+    /// Reads an object's metadata without fetching any blocks.
     pub async fn head(
         &self,
         bucket: &Bucket,

@@ -1,4 +1,6 @@
-//! What writes of objects and parts add to their bucket, for its quotas.
+//! Quota checks: how much a write of an object or a part adds to its bucket's usage.
+//!
+//! Amounts are arrays of the number of objects, their bytes, and the bytes of uploaded parts.
 
 use super::Objects;
 use super::types::UploadRef;
@@ -10,7 +12,7 @@ use futures::FutureExt as _;
 use hayloft_common::schema::PartRow;
 
 impl Objects {
-    /// See [`crate::control::Control::admit`].
+    /// Reserves quota for an object. See [`crate::control::Control::admit`].
     pub(super) async fn admit_object(
         &self,
         bucket: &Bucket,
@@ -20,7 +22,7 @@ impl Objects {
         let more = [1, size as i64, 0];
         let growth = || {
             async move {
-                // Where versions are kept nothing is given back.
+                // With versioning enabled, the replaced object is preserved and still counts.
                 let replaced = match self.control.keeps(bucket.id()).await? {
                     Keeps::Versions => None,
                     Keeps::Nothing | Keeps::Null => self.size_of(bucket, key).await?,
@@ -32,14 +34,15 @@ impl Objects {
         self.control.admit(bucket, more, growth).await
     }
 
-    /// The same for a part.
+    /// Reserves quota for a part.
     pub(super) async fn admit_part(
         &self,
         upload: &UploadRef,
         number: u16,
         size: u64,
     ) -> Result<Option<Admitted>, DomainError> {
-        // As bytes of the object to come, too: what can't be completed is better refused now.
+        // The part also counts as bytes of the future object, so that an upload that could not be completed is refused
+        // early.
         let more = [0, size as i64, size as i64];
         let growth = || {
             async move {

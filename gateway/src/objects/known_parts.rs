@@ -1,4 +1,5 @@
-//! Block lists of parts that came through this gateway. Losing any of it costs round trips, never correctness.
+//! A cache of the block lists of parts that this gateway stored. A miss costs round trips when the upload is completed,
+//! but never affects correctness.
 
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::BlockEntry;
@@ -13,7 +14,7 @@ pub(super) struct KnownPart {
     pub(super) blocks: Arc<[BlockEntry]>,
 }
 
-/// Block lists of recent parts, bounded by the number of blocks.
+/// An LRU cache of block lists, bounded by the total number of blocks.
 pub(super) struct KnownParts {
     parts: Mutex<Parts>,
     max_blocks: usize,
@@ -21,12 +22,12 @@ pub(super) struct KnownParts {
 
 struct Parts {
     lists: LruCache<(UploadId, u16), KnownPart>,
-    /// What they cost together.
+    /// The sum of the costs of all entries.
     cost: usize,
 }
 
 impl KnownPart {
-    /// An empty part costs an entry all the same.
+    /// One more than the number of blocks, so that empty parts count towards the bound too.
     fn cost(&self) -> usize {
         self.blocks.len() + 1
     }
@@ -49,7 +50,7 @@ impl KnownParts {
         }
     }
 
-    /// Forgets a part, and says what was known of it.
+    /// Removes a part from the cache and returns it.
     pub(super) fn take(&self, upload: UploadId, number: u16) -> Option<KnownPart> {
         let mut parts = self.parts.lock();
         let part = parts.lists.pop(&(upload, number))?;

@@ -1,19 +1,22 @@
-//! Listings of objects and uploads: the pages of a quorum, merged exactly, over all index shards.
+//! Listing objects and uploads by merging the pages of a read quorum, across all index shards.
 //!
-//! Each node of a read quorum answers with a page, complete up to the point where it stopped. Up to the lowest such
-//! point the union is what the quorum knows: rows are merged (so a tombstone on one node wins over a live row on
-//! another). A rolled-up prefix counts when every node named the same witness, since then that row is live in the
-//! merge too; otherwise the keys behind the prefix are listed until the merge shows a live one. Index shards are
-//! read side by side and their streams merged by key.
+//! Each node returns a page that is complete up to the position where it stopped. Below the lowest of these positions,
+//! the union of the pages is everything that the quorum knows. Rows are merged, so a newer tombstone on one node hides
+//! a live row on another. Index shards are read concurrently and merged by key.
 //!
-//! A monotonic reading ([`crate::rows::read`]) takes only what all replies agree on. Rows in doubt are read again one by one
-//! (a page has no details, so it can't be written back) and made to last. A prefix is there if all name the same
-//! version of the same witness, and is not if they know the same tombstones behind it (which nodes give for such
-//! readings, else two that agree on "nothing" might do so for reasons that a third does not share); otherwise the rows
-//! behind it are confirmed up to the first live one.
+//! With each common prefix, a node returns a *witness*: its first live row under that prefix. If all nodes name the
+//! same witness, that row is also live in the merge, and the prefix is listed. Otherwise the keys under the prefix are
+//! read until the merge shows a live one.
 //!
-//! Round trips: 1 for a page when nodes agree; one more where they disagree about a prefix; more where tombstones or
-//! nodes' page limits leave a page short.
+//! A monotonic listing ([`crate::rows::read`]) trusts only what all replies agree on. Other rows are read again one by
+//! one and written back; the rows of a page lack their details and cannot be written back themselves. A prefix exists
+//! if all nodes name the same version of the same witness. It is absent if no node has a witness and all report the
+//! same tombstones under it. Nodes include tombstones for this purpose: two nodes could otherwise both report nothing
+//! because of different deletions, which a third has not seen. In any other case, the rows under the prefix are
+//! confirmed up to the first live one.
+//!
+//! A page takes one round trip if the nodes agree, and one more if they disagree about a prefix. It takes more if
+//! tombstones or the nodes' page limits leave it short.
 
 use super::types::{
     Initiator, ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
@@ -31,10 +34,10 @@ use hayloft_common::schema::{ObjectRow, Row, UploadRow, UploadState, index_parti
 use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
 use std::collections::{BTreeMap, VecDeque};
 
-/// A row that a listing by keys can show.
+/// A row type that can be listed by key.
 pub(crate) trait ListedRow: Row {
     fn key(&self) -> &str;
-    /// Whether it is shown, once merged.
+    /// Whether the merged row appears in a listing.
     fn shown(&self) -> bool;
 }
 
@@ -58,7 +61,7 @@ impl ListedRow for UploadRow {
     }
 }
 
-/// What is listed of each shard.
+/// The prefix and delimiter of a listing, which are the same for every shard.
 pub(super) struct Query {
     prefix: String,
     delimiter: Option<String>,
@@ -73,7 +76,7 @@ impl Query {
         &self.prefix
     }
 
-    /// The rolled-up prefix that `key` falls under.
+    /// The common prefix that `key` is rolled up into, if any.
     pub(super) fn group_of(&self, key: &str) -> Option<String> {
         let delimiter = self.delimiter.as_deref()?;
         let rest = key.strip_prefix(&self.prefix)?;
@@ -81,7 +84,7 @@ impl Query {
         Some(key[..end].to_owned())
     }
 
-    /// The first sort key behind `name`, a key or a rolled-up prefix. `None`: nothing can come behind.
+    /// The first sort key after `name`, which is a key or a common prefix. `None` if nothing can sort after it.
     pub(super) fn behind(&self, name: &str) -> Option<Vec<u8>> {
         match self.group_of(name) {
             Some(group) => sort_key::after_prefix(&sort_key::prefix(group.as_bytes())),
@@ -95,19 +98,19 @@ enum Item<R> {
     Prefix(String),
 }
 
-/// A page as the quorum's merge has it.
+/// One shard's page, after the replies have been merged and confirmed.
 struct Page<R> {
-    /// By position (sort key; of a prefix, the lowest that it covers).
+    /// Ordered by position: a row's sort key, or the lowest sort key that a prefix covers.
     items: Vec<(Vec<u8>, Item<R>)>,
     next: Option<Vec<u8>>,
 }
 
-/// The pages of a quorum put together, before what is in doubt is looked into.
+/// The merged replies of a quorum, before their disagreements are resolved.
 struct Merged<R> {
     rows: BTreeMap<Vec<u8>, Seen<R>>,
-    /// Prefixes that are there, or may be.
+    /// The common prefixes that exist or may exist.
     groups: BTreeMap<String, Verdict>,
-    /// All is complete below this.
+    /// The merge is complete below this sort key. `None` if every reply reached the end.
     bound: Option<Vec<u8>>,
 }
 
@@ -117,7 +120,7 @@ enum Verdict {
     Doubt,
 }
 
-/// What each reply says of a rolled-up prefix: the first live row behind it, and the tombstones before that.
+/// What each reply reports for a common prefix: its witness, and the tombstones that precede the witness.
 struct Group<'a> {
     witnesses: Vec<Option<&'a [u8]>>,
     tombstones: Vec<Vec<&'a [u8]>>,
@@ -128,10 +131,11 @@ impl Group<'_> {
         Self { witnesses: vec![None; replies], tombstones: vec![Vec::new(); replies] }
     }
 
-    /// `None`: there is nothing live behind the prefix.
+    /// Returns `None` if the prefix certainly has no live row.
     fn verdict<R: ListedRow>(&self, reading: Reading, lasting: bool) -> Result<Option<Verdict>, DomainError> {
         let Some(named) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
-            // As long as nobody has a live row, the tombstones are why.
+            // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
+            // tombstones.
             let agree = self.witnesses.iter().all(Option::is_none)
                 && lasting
                 && self.tombstones.windows(2).all(|pair| pair[0] == pair[1]);
@@ -173,7 +177,7 @@ fn merge_pages<R: ListedRow>(
                     continue;
                 }
                 if let Some(prefix) = query.group_of(row.key()) {
-                    // Behind a delimiter only tombstones come one by one, and only when asked for.
+                    // Under a common prefix, nodes return individual rows only for tombstones, and only on request.
                     if reading == Reading::Monotonic {
                         let group = groups.entry(prefix).or_insert_with(|| Group::new(count));
                         group.tombstones[reply].push(bytes);
@@ -204,7 +208,7 @@ fn merge_pages<R: ListedRow>(
     Ok(Merged { rows, groups: decided, bound })
 }
 
-/// One index shard's stream.
+/// The read position and buffered items of one index shard.
 struct Cursor<R> {
     partition_key: Vec<u8>,
     from: Vec<u8>,
@@ -240,7 +244,7 @@ impl Objects {
         }
     }
 
-    /// Objects in order of their keys' bytes.
+    /// Lists one page of objects, in the byte order of their keys.
     pub async fn list(
         &self,
         bucket: &Bucket,
@@ -264,7 +268,7 @@ impl Objects {
         .await
     }
 
-    /// Open uploads in order of key, then upload id.
+    /// Lists one page of open uploads, ordered by key and then by upload id.
     pub async fn list_uploads(
         &self,
         bucket: &Bucket,
@@ -304,11 +308,12 @@ impl Objects {
                 done: false,
             })
             .collect();
-        // The position behind the last entry given, and that entry's prefix if it is one.
+        // The position after the last entry returned, and the last common prefix, which several shards may report.
         let (mut behind, mut last_prefix) = (from, None);
         let mut rounds = 0;
         loop {
-            // One more than is given out tells whether there is more; few are no cheaper than some.
+            // One extra entry shows whether the listing is truncated. Very small reads are no cheaper, hence the
+            // minimum.
             let want = (max + 1 - out.entries.len()).max(LIST_MIN_READ);
             self.fill(query, Reading::of(&bucket.row), &mut cursors, want).await?;
             rounds += 1;
@@ -323,7 +328,7 @@ impl Objects {
                 }
                 match item {
                     Item::Row(row) => {
-                        // One position holds one row, so the next one is right behind.
+                        // Appending a zero byte gives the smallest sort key after this row's.
                         behind = position;
                         behind.push(0);
                         out.entries.extend(show(row).map(Listed::Entry));
@@ -345,7 +350,7 @@ impl Objects {
         }
     }
 
-    /// Reads the next page of every shard that has nothing left to give.
+    /// Reads the next page of every unfinished shard whose buffer is empty.
     async fn fill<R: ListedRow>(
         &self,
         query: &Query,
@@ -367,7 +372,7 @@ impl Objects {
         Ok(())
     }
 
-    /// One page of one shard.
+    /// Reads one page of one shard from a quorum, and resolves the disagreements between the replies.
     async fn page<R: ListedRow>(
         &self,
         query: &Query,
@@ -404,7 +409,7 @@ impl Objects {
             rows.into_iter().filter(|(_, row)| row.shown()).map(|(at, row)| (at, Item::Row(row))).collect();
         for (prefix, live) in decided {
             let at = sort_key::prefix(prefix.as_bytes());
-            // A page that ends within a prefix that is decided as a whole need not go back into it.
+            // If the page ends inside a prefix that is now decided, the next page can skip the rest of that prefix.
             if let (Some(end), Some(after)) = (&bound, sort_key::after_prefix(&at))
                 && *end < after
             {
@@ -418,8 +423,8 @@ impl Objects {
         Ok(Page { items, next: bound })
     }
 
-    /// The rows of a page; for a monotonic reading those in doubt (tombstones as well: what is seen gone stays gone)
-    /// are read again and made to last.
+    /// Returns the rows of a page. A monotonic listing rereads and writes back those that may not be on a write quorum.
+    /// That includes tombstones, so that an object that was seen deleted stays deleted.
     async fn confirmed<R: ListedRow>(
         &self,
         reading: Reading,
@@ -445,7 +450,7 @@ impl Objects {
         Ok(out)
     }
 
-    /// Whether the merge of a quorum has a live row behind `prefix`, from `from` on.
+    /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`.
     async fn any_live<R: ListedRow>(
         &self,
         reading: Reading,
@@ -471,7 +476,7 @@ impl Objects {
                 })
                 .await?;
             let Merged { mut rows, bound, .. } = merge_pages::<R>(&query, reading, &replies)?;
-            // One live row is enough; what comes behind it need not be made to last.
+            // One live row is enough, so the rows after it need not be confirmed.
             let behind = rows.iter().find(|(_, seen)| seen.row.shown()).map(|(at, _)| {
                 let mut behind = at.clone();
                 behind.push(0);
@@ -493,7 +498,8 @@ impl Objects {
     }
 }
 
-/// The shard whose next item comes first. `None` while a shard that may still have earlier ones has to be read.
+/// The shard whose next item sorts first. `None` if all are exhausted, or if one must be refilled before that can be
+/// decided.
 fn next_cursor<R>(cursors: &mut [Cursor<R>]) -> Option<&mut Cursor<R>> {
     if cursors.iter().any(|c| c.buffer.is_empty() && !c.done) {
         return None;

@@ -1,8 +1,9 @@
-//! Listings of versions: every row of each key, put in the order in which they were the object.
+//! ListObjectVersions: the versions and delete markers of each key, newest first.
 //!
-//! A key's rows come together: first the object's own, then what is kept, newest first, and `null` last, which finds its place by its
-//! date. A page that ends within a key goes on behind the version where it stopped, also if that was deleted meanwhile: clients
-//! delete what they list, page by page.
+//! The rows of a key are adjacent: the object's row, then the versions from newest to oldest, then the noncurrent
+//! `null` version, which the listing moves to its place by date. If a page ends within a key, the next one resumes
+//! after the last version listed, even if that version no longer exists. Clients commonly delete each page before they
+//! request the next.
 
 use super::Objects;
 use super::list::Query;
@@ -17,13 +18,14 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{ObjectRow, ObjectVersion, Slot, index_partition_key, sort_key};
 use std::collections::VecDeque;
 
-/// Rows read at once.
+/// The number of rows per range read.
 const PAGE: usize = 1000;
-/// Rows of one key that are put in order together: one page, so that a key with very many is listed in one round trip. Of more, `null` comes
-/// last, whatever its date; mostly it is the oldest.
+/// The most rows of one key that are collected before sorting. It is one page, so that listing a key with very many
+/// versions takes one round trip. Beyond that, the `null` version is listed last regardless of its date; it is usually
+/// the oldest.
 const MOST_TOGETHER: usize = PAGE;
 
-/// The rows of one index shard, key by key.
+/// The read position and buffered rows of one index shard.
 struct Shard {
     partition_key: Vec<u8>,
     from: Vec<u8>,
@@ -32,7 +34,7 @@ struct Shard {
 }
 
 impl Shard {
-    /// Whether all rows of the first key are here.
+    /// Whether the buffer holds all rows of its first key, or at least `MOST_TOGETHER` of them.
     fn has_group(&self) -> bool {
         let Some(first) = self.rows.front() else { return self.is_read };
         self.is_read
@@ -46,7 +48,7 @@ impl Shard {
         self.rows.drain(..end).collect()
     }
 
-    /// Leaves out what begins with `prefix`.
+    /// Skips all keys that begin with `prefix`.
     fn skip(&mut self, prefix: &str) {
         let before = self.rows.len();
         self.rows.retain(|row| !row.key.starts_with(prefix));
@@ -59,7 +61,8 @@ impl Shard {
     }
 }
 
-/// The versions of a key, the latest first. `is_whole`: the object's row would be among them.
+/// Sorts the versions of one key, newest first. `is_whole` means that `rows` start at the key's first row; only then
+/// can one of them be marked as the latest.
 fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
     let entry = |row: &ObjectRow, version: &ObjectVersion| VersionEntry {
         key: row.key.clone(),
@@ -70,7 +73,7 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
     };
     let object = rows.iter().find(|row| row.is_current());
     let current = object.and_then(ObjectRow::live).map(|version| version.id);
-    // What is newer than the object was written by a try that has not taken effect.
+    // A row newer than the current object belongs to an attempt that has not taken effect.
     let newest = object.map(|row| current.and_then(VersionId::born_micros).unwrap_or(row.stamp.micros));
     let has_been =
         |version: &ObjectVersion| newest.is_none_or(|newest| version.id.born_micros() <= Some(newest));
@@ -79,7 +82,7 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
         .filter(|row| !row.is_kept_apart())
         .filter_map(|row| Some(entry(row, row.live().filter(|version| has_been(version))?)))
         .collect();
-    // `null` may stand in two places for a moment; what is the object counts.
+    // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
     if current.is_some_and(|id| id.slot().is_none()) {
         entries.retain(|entry| entry.name != VersionName::Null || Some(entry.version.id) == current);
     }
@@ -91,7 +94,7 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
 }
 
 impl Objects {
-    /// Versions and delete markers, in order of keys, the latest first.
+    /// Lists one page of versions and delete markers, ordered by key and then newest first.
     pub async fn list_versions(
         &self,
         bucket: &Bucket,
@@ -162,7 +165,7 @@ impl Objects {
         }
     }
 
-    /// Reads on until each shard has all rows of its first key.
+    /// Reads until every shard has buffered the rows of its first key.
     async fn fill_versions(
         &self,
         bucket: &Bucket,
@@ -189,11 +192,11 @@ impl Objects {
     }
 }
 
-/// What is left of a key's versions behind the one where a page ended.
+/// Drops the versions of a key up to and including `behind`, where the previous page ended.
 fn not_seen(entries: Vec<VersionEntry>, behind: Option<VersionName>) -> Vec<VersionEntry> {
     match behind {
         None => entries,
-        // Older ones were read only. `null` may be older too, or was listed before them.
+        // Only older versions were read, except for `null`, which is stored last and may have been listed already.
         Some(VersionName::Kept(id)) => {
             let time = id.born().unwrap_or_default();
             entries.into_iter().filter(|entry| born(&entry.version) < time).collect()

@@ -1,4 +1,11 @@
-//! Objects and multipart uploads: put, get, copy, list, delete.
+//! Operations on objects and multipart uploads: put, get, copy, list and delete.
+//!
+//! Each key has one row for its current object, called *the object's row*. With versioning, each version and delete
+//! marker also has a row of its own, in a *slot* that its id determines. Identifiers call these versions *kept*
+//! (`common/docs/versions.md`). Small objects are stored inline in their row. Larger ones are stored as blocks, which
+//! are protected from garbage collection by *references* that name the version's id.
+//!
+//! To follow a write, read `put`, then `commit`, then `rows::conditional`.
 
 mod bucket;
 mod checksums;
@@ -44,13 +51,13 @@ use known_parts::KnownParts;
 use std::sync::Arc;
 pub(crate) use version::born;
 
-/// The objects of all buckets. One for a gateway; clones are the same.
+/// The object operations for all buckets. A gateway has one instance, and clones share its state.
 #[derive(Clone)]
 pub struct Objects {
     rows: Arc<Rows>,
     blocks: Arc<Blocks>,
     control: Arc<Control>,
-    /// What open uploads said of their checksums; fixed for an upload's life.
+    /// A cache of the checksum settings of open uploads, which never change during an upload.
     upload_sums: Arc<Aged<UploadId, Option<(ChecksumAlgorithm, ChecksumKind)>>>,
     parts: Arc<KnownParts>,
 }
@@ -66,7 +73,7 @@ impl Objects {
         VersionId(self.rows.env.random_bytes())
     }
 
-    /// The same where versions may be kept.
+    /// A new version id: ordered by time if versioning is enabled, otherwise random.
     pub(crate) fn new_version_in(&self, keeps: Keeps) -> VersionId {
         match keeps {
             Keeps::Versions => VersionId::kept(self.rows.clock.next()),
@@ -74,7 +81,7 @@ impl Objects {
         }
     }
 
-    /// The row of an object, tombstones included. 1 R, or 2.
+    /// Reads the object's row, which may be a tombstone. One round trip, or two for a monotonic read that writes back.
     async fn row(
         &self,
         reading: Reading,
@@ -91,8 +98,10 @@ impl Objects {
         Ok(self.row(Reading::of(&bucket.row), bucket, key).await?.is_some_and(|row| row.live().is_some()))
     }
 
-    /// Begins a write that depends on what is there: because of a condition, which fails it here if it does not hold, or because
-    /// something has to be kept. 1 R, or 2; 0 if others here have just looked. `None`: nothing has to be known.
+    /// Starts a conditional write if the operation depends on the current object: because the client gave a condition,
+    /// or because versioning may have to preserve what is replaced. Returns `None` if a plain write is enough, and
+    /// fails if the condition is found false. One round trip, or two; none if another write through this gateway has
+    /// just read the row.
     async fn begin_if(
         &self,
         bucket: &Bucket,
@@ -101,7 +110,7 @@ impl Objects {
         keeps: Keeps,
     ) -> Result<Option<ConditionalWrite>, DomainError> {
         let read = || row::read_object(bucket, key);
-        // Boxed, so that plain writes carry no room for these.
+        // Boxed, so that these futures do not enlarge that of a plain write.
         match condition {
             Some(condition) => Box::pin(self.rows.begin_write_if(read(), key, condition)).await.map(Some),
             None if keeps == Keeps::Nothing => Ok(None),

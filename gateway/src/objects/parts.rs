@@ -1,13 +1,17 @@
-//! Parts of multipart uploads: put, copy, list.
+//! Uploading, copying and listing the parts of a multipart upload.
 //!
-//! A part's blocks are referred to under an id of the part's own, so a part that is uploaded again replaces the old
-//! one as a put of an object does, and the old one's blocks can be dropped at once. Completing makes references for
-//! the object ([`super::complete`]).
+//! Each part refers to its blocks under its own id. Uploading a part again therefore replaces it just as a put replaces
+//! an object, and the old blocks can be released at once. Completing the upload adds separate references for the object
+//! ([`super::complete`]).
 //!
-//! Round trips: put 2 behind the last byte (blocks, row), the upload being looked up meanwhile (one more at first if
-//! the client names no checksum and this gateway doesn't know the upload's); copy 2 if the source is taken whole and
-//! its MD5 is known, else the data is read once through this gateway for the part's MD5, and only blocks that lie
-//! across the range's ends are stored anew; list 1 for each 1,000 parts.
+//! Round trips:
+//!
+//! - An upload takes two after the last byte, for the blocks and then the row. The upload's row is read concurrently.
+//!   It is read first, at the cost of one more, if the client names no checksum algorithm and this gateway has not
+//!   cached the upload's.
+//! - A copy takes two if it covers the whole source and the source's MD5 is known. Otherwise the gateway reads the data
+//!   once to compute the part's MD5. Only blocks that straddle the ends of the range are stored again.
+//! - A listing takes one per 1,000 parts.
 
 use super::known_parts::KnownPart;
 use super::list::upload_entry;
@@ -37,7 +41,7 @@ use hayloft_proto::message::table::WriteMode;
 use std::ops::Range;
 use std::pin::pin;
 
-/// What S3 computes of bodies for which no checksum was asked.
+/// The algorithm that S3 uses when a request names none.
 pub const USUAL_CHECKSUM: ChecksumAlgorithm = ChecksumAlgorithm::Crc64Nvme;
 
 /// A part whose blocks are stored.
@@ -76,7 +80,8 @@ pub(crate) fn part_info(row: &PartRow) -> Option<PartInfo> {
     })
 }
 
-/// The part's checksum that the upload asks for.
+/// The checksum algorithm for a part: the upload's, else the one that the request names, else the default. Fails if the
+/// first two differ.
 fn wanted(
     upload: Option<(ChecksumAlgorithm, ChecksumKind)>,
     named: Option<ChecksumAlgorithm>,
@@ -91,7 +96,7 @@ fn wanted(
 }
 
 impl Objects {
-    /// Stores a part; in place of an earlier one with the same number.
+    /// Stores a part, replacing any earlier part with the same number.
     pub async fn put_part(
         &self,
         upload: UploadRef,
@@ -105,7 +110,7 @@ impl Objects {
             None => None,
         };
         let named = checks.checksum.as_ref().map(|c| c.algorithm);
-        // Without a checksum of the client's, what to compute must be known before the first byte is digested.
+        // If the client names no algorithm, the upload's must be known before the first byte is hashed.
         let known = match named {
             Some(_) => None,
             None => match self.upload_sums.get(self.rows.env.now(), &upload.upload) {
@@ -142,7 +147,7 @@ impl Objects {
         self.commit_part(&upload, number, part).await
     }
 
-    /// What was received as blocks; parts are never kept in their row.
+    /// The received content as stored blocks. Parts are never stored inline, so only an empty part has inline content.
     async fn referred(&self, target: &Target, content: Content) -> Result<Referred, DomainError> {
         match content {
             Content::Blocks(referred) => Ok(referred),
@@ -162,8 +167,8 @@ impl Objects {
         let mut attempts = self.rows.plain_attempts(Stamp::ZERO);
         loop {
             if attempts.is_retry() || !part.referred.is_fresh(&self.rows.env) {
-                // As for objects: an id whose row may have been superseded somewhere, or whose references may be given
-                // up, is not used (again).
+                // As for objects, the part needs a new id if a node may have seen an earlier attempt replaced, or if
+                // its references are old enough to be garbage collected.
                 part.id = self.new_version();
                 self.blocks.adopt_again(part.id, &part_owner(upload, number), &mut part.referred).await?;
             }
@@ -200,7 +205,7 @@ impl Objects {
         }
     }
 
-    /// A part from a range of an existing object (`None`: all of it).
+    /// Creates a part from a range of an existing object, or from all of it if `range` is `None`.
     pub async fn copy_part(
         &self,
         upload: UploadRef,
@@ -236,7 +241,7 @@ impl Objects {
                 None => self.digest(source, range.clone(), algorithm).await.map(|d| (d.md5, d.checksum)),
             }
         };
-        // Side by side; reading a large source through takes long.
+        // Both run concurrently. Hashing a large source takes long, so the new references are renewed until it ends.
         let (referred, (md5, checksum)) = match select(pin!(store), pin!(digest)).await {
             Either::Left((referred, digest)) => {
                 let mut referred = referred?;
@@ -248,8 +253,8 @@ impl Objects {
         self.commit_part(&upload, number, NewPart { id, size, md5, checksum, referred }).await
     }
 
-    /// Makes the bytes of a range belong to `version`: whole blocks by reference, pieces of blocks and inline data
-    /// as new blocks.
+    /// Gives `version` the bytes of a range. Whole blocks only get references; partial blocks and inline data are
+    /// stored as new blocks.
     async fn copy_blocks(
         &self,
         version: VersionId,
@@ -292,7 +297,7 @@ impl Objects {
         Ok(Referred { blocks, since: whole.min(edges) })
     }
 
-    /// Stores the bytes of part of a block as blocks of their own.
+    /// Stores a fragment of a block, or inline data, as new blocks.
     async fn store_piece(
         &self,
         version: VersionId,
@@ -304,7 +309,7 @@ impl Objects {
         self.referred(&target, received.content).await
     }
 
-    /// Parts behind number `after` (0: all), at most `max` (up to 1,000).
+    /// Lists up to `max` parts (at most 1,000) whose numbers are greater than `after`.
     pub async fn list_parts(
         &self,
         upload: &UploadRef,
@@ -323,7 +328,7 @@ impl Objects {
         Ok(PartListing { parts, next, upload, headers: open.headers })
     }
 
-    /// Live parts with numbers in `numbers`, in order; stops when it has `enough`.
+    /// Reads the live parts with numbers in `numbers`, in order, until it has at least `enough`.
     pub(crate) async fn read_parts(
         &self,
         reading: Reading,
@@ -351,7 +356,7 @@ impl Objects {
         }
     }
 
-    /// A part's blocks, wherever they stand.
+    /// A part's block list, from its row or from its manifest rows.
     pub(crate) async fn part_blocks(&self, part: &PartVersion) -> Result<Vec<BlockEntry>, DomainError> {
         if part.manifest_chunks == 0 {
             return Ok(part.blocks.clone());
@@ -360,7 +365,8 @@ impl Objects {
     }
 }
 
-/// Digests of a whole source that stand in its row: the ETag of a single put is the MD5 of its bytes.
+/// The digests of a range, if they are available without reading the data. That requires the whole of an object from a
+/// single PUT, whose ETag is the MD5 of its bytes.
 fn known_digests(
     source: &ObjectHead,
     range: &Range<u64>,

@@ -1,4 +1,4 @@
-//! Giving up versions whose blocks are lost for good, at an operator's word (`hayloft block purge`).
+//! Deleting versions whose blocks are permanently lost, at an operator's request (`hayloft block purge`).
 
 use super::Objects;
 use super::types::{Deletion, VersionName};
@@ -7,20 +7,20 @@ use crate::error::DomainError;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{BlockOwner, PartRow, Row as _, UploadRow, UploadState};
 
-/// What became of a version that was to be given up.
+/// The result of purging a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PurgedVersion {
-    /// It was its object's, which is deleted.
+    /// The version belonged to an object, and was deleted.
     Object,
-    /// It was a part's of an open upload, which is aborted.
+    /// The version was a part of an open upload, which was aborted.
     Upload,
-    /// Nobody had it any more.
+    /// No object or upload used the version any more.
     Gone,
 }
 
 impl Objects {
-    /// Deletes the object, or aborts the upload, that has `version`; only if it still has it. An object that is
-    /// overwritten in this moment stays.
+    /// Deletes the object or aborts the upload that `version` belongs to, provided that it still does. An object that
+    /// is overwritten concurrently survives.
     pub async fn purge_version(
         &self,
         version: VersionId,

@@ -1,9 +1,14 @@
-//! Storing an object, or one more version of it.
+//! PutObject: receiving the body and choosing how to commit it ([`super::commit`]).
 //!
-//! Round trips (R, clock not behind, no layout change): inline 1 (the row); blocks 2 behind the last byte (blocks, row), or 1
-//! for a single block where one node keeps everything. A put that replicas call outdated takes another one; if some took it all
-//! the same, two for an inline object and three for one of blocks ([`super::commit`]). With a condition: inline 2, blocks 2
-//! behind the last byte (the condition is looked at meanwhile), 1 if it fails ([`crate::rows::compare_and_set`]).
+//! Round trips, if this gateway's clock is not behind and the layout is not changing:
+//!
+//! - An inline object takes one, for the row.
+//! - An object with blocks takes two after the last byte, for the blocks and then the row. A single block takes one
+//!   where one node stores everything.
+//! - A put that replicas refuse as outdated takes one more. If some replica stored it nevertheless, it takes two more
+//!   for an inline object and three for one with blocks.
+//! - A conditional put takes two if inline, and two after the last byte otherwise, because the condition is checked
+//!   while the body arrives. A failed condition takes one ([`crate::rows::compare_and_set`]).
 
 use super::Objects;
 use super::commit::{NewVersion, Write};
@@ -17,14 +22,15 @@ use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 
 impl Objects {
-    /// Stores an object. Nothing is visible of it, and the previous one stays, unless this answers success (or the
-    /// outcome is unknown: `Unavailable`).
+    /// Stores an object. After an error the previous object remains and nothing of the new one is visible, unless the
+    /// error says that the outcome is unknown (`Unavailable`).
     pub async fn put(&self, put: PutObject, body: Body) -> Result<PutDone, DomainError> {
         self.put_if(put, None::<Condition>, false, body).await
     }
 
-    /// As [`Objects::put`], if `condition` holds of what is there. It is looked at while the body comes in, and
-    /// ends that if it fails; with `judge_first` it is looked at before the body is asked for.
+    /// As [`Objects::put`], if `condition` holds for the current object. The condition is checked while the body
+    /// arrives, and a failure stops the upload. With `judge_first` it is checked before any of the body is read. Either
+    /// way, the commit replaces only a state for which the condition holds.
     pub async fn put_if(
         &self,
         put: PutObject,
@@ -47,7 +53,8 @@ impl Objects {
         let settings = self.control.settings(put.bucket.id()).await?;
         let keeps = settings.keeps()?;
         let announced = put.checks.length;
-        // Before the body is asked for, if its length is known.
+        // If the length is known, the quota is checked before the body is read. The reservation lasts until the put
+        // ends.
         let mut _room = match announced {
             Some(size) => self.admit_object(&put.bucket, &put.key, size).await?,
             None => None,
@@ -59,7 +66,8 @@ impl Objects {
             whole: condition.is_none() && keeps == Keeps::Nothing && self.rows.store.is_one_node(),
             algorithm: put.checks.checksum.as_ref().map(|c| c.algorithm),
         };
-        // Larger objects lose no time by looking at what is there: their blocks travel meanwhile.
+        // Only small objects gain from skipping the prepare. For larger ones it overlaps with the transfer of the
+        // blocks.
         let is_small = announced.is_some_and(|size| size <= target.inline_max as u64);
         let goes_on_top = is_small && condition.is_none() && settings.has_no_null();
         let condition = async {
@@ -74,7 +82,8 @@ impl Objects {
         if announced.is_none() {
             _room = self.admit_object(&put.bucket, &put.key, received.size).await?;
         }
-        // A body may take hours: if versioning was switched on meanwhile, what it replaces is kept.
+        // A body may take hours to arrive. If versioning was enabled meanwhile, the object that it replaces must be
+        // preserved.
         let settings = self.control.settings(put.bucket.id()).await?;
         let keeps = if settings.keeps()? == Keeps::Versions { Keeps::Versions } else { keeps };
         let write = match write {

@@ -1,7 +1,7 @@
-//! The way back from an accident: objects become again what they were at a moment.
+//! Point-in-time restore: returning objects to the state that they had at a given time.
 //!
-//! Each comes back as a new version that refers to the same blocks, so no data moves, nothing that is kept is touched, and a restore can
-//! itself be taken back.
+//! Each object is restored as a new version that refers to the same blocks. No data is transferred and no existing
+//! version changes, so a restore can itself be undone.
 
 use super::Objects;
 use super::import::IMPORTED;
@@ -17,7 +17,7 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{Headers, Lock, Quotas};
 use std::sync::Arc;
 
-/// An object now, and at the moment in question.
+/// A key's latest version, and the version that was the latest at the requested time.
 pub(super) struct Key {
     pub(super) key: String,
     now: VersionEntry,
@@ -48,8 +48,8 @@ fn restorable(head: &ObjectHead) -> Headers {
 }
 
 impl Key {
-    /// Takes the next entry of a listing, in which the latest version of a key comes first. Gives back the key before, once all of it
-    /// has gone by.
+    /// Consumes the next entry of a version listing, which has each key's versions newest first. When the entry starts
+    /// a new key, returns the previous key, which is then complete.
     fn see(open: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
         let was_there = entry.version.modified_ms <= at_ms;
         match open {
@@ -66,7 +66,8 @@ impl Key {
         }
     }
 
-    /// `exact`: what came later goes.
+    /// What a restore has to do to this key. With `exact`, an object that did not exist at the requested time is
+    /// deleted.
     fn change(&self, exact: bool) -> Option<Change> {
         let then = self.then.as_ref().filter(|then| !then.version.is_marker());
         match then {
@@ -83,7 +84,8 @@ impl Key {
 }
 
 impl Objects {
-    /// Restores some of the objects that begin with a prefix, a thousand or more, and says where to go on.
+    /// Restores one batch of the objects under a prefix, from a listing of 1,000 versions or more, and returns where to
+    /// continue.
     pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
         if self.control.keeps(bucket.id()).await? != Keeps::Versions {
             let reason = "The bucket keeps no versions: there is nothing to go back to.";
@@ -116,7 +118,8 @@ impl Objects {
         Ok(restored)
     }
 
-    /// Whole keys, and behind which to go on.
+    /// Reads a batch of keys, each with all its versions considered. Also returns the key to continue after, if there
+    /// are more.
     pub(super) async fn keys_at(
         &self,
         bucket: &Bucket,
@@ -145,7 +148,7 @@ impl Objects {
                     keys.extend(open);
                     return Ok((keys, None));
                 }
-                // The last key may go on behind the page: it is read again as a whole.
+                // The last key may continue on the next page, so it is left for the next batch to read from its start.
                 Some(_) if !keys.is_empty() => {
                     let last = keys.last().map(|key: &Key| key.key.clone());
                     return Ok((keys, last));

@@ -1,4 +1,4 @@
-//! The row of an object: what it is called, where it lies, who refers to blocks for it.
+//! Helpers that validate a key, address and build its object's row, and name it as the owner of blocks.
 
 use crate::control::types::Bucket;
 use crate::error::DomainError;
@@ -7,7 +7,7 @@ use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, TableId, index_
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::ReadRow;
 
-/// Refuses object keys that S3 refuses.
+/// Rejects a key that is empty or longer than S3 allows.
 pub(super) fn check_key(key: &str) -> Result<(), DomainError> {
     if (1..=MAX_OBJECT_KEY).contains(&key.len()) {
         Ok(())

@@ -1,6 +1,7 @@
-//! A bucket as it was at a moment, and what keeps it so.
+//! Reading a bucket as of a point in time, and protecting the versions that snapshots need.
 //!
-//! What was the object of a key at a moment: the newest of its versions that were written by then, unless that is a delete marker.
+//! A key's object at a given time is its newest version written by then. If that is a delete marker, the key had no
+//! object.
 
 use super::Objects;
 use super::list::{Query, position_of, token_of};
@@ -15,11 +16,11 @@ use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectVersion};
 use hayloft_common::stamp::Stamp;
 
-/// Rows read at once.
+/// The number of rows per range read.
 const PAGE: usize = 1000;
 
 impl Objects {
-    /// The version that was the object. 1 R if it still is, else 3.
+    /// The version that was current at `at_ms`. One round trip if it still is, otherwise three.
     pub async fn version_at(
         &self,
         bucket: &Bucket,
@@ -37,7 +38,7 @@ impl Objects {
             .ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() })
     }
 
-    /// As [`Objects::list`], of a moment.
+    /// As [`Objects::list`], for the objects that were current at `at_ms`.
     pub async fn list_at(
         &self,
         bucket: &Bucket,
@@ -88,14 +89,14 @@ impl Objects {
         }
     }
 
-    /// Refuses to delete what belongs to a snapshot.
+    /// Fails with `Locked` if the version in `row` belongs to a snapshot.
     pub(super) async fn check_snapshots(
         &self,
         bucket: &Bucket,
         row: &ObjectRow,
         current: Option<&ObjectRow>,
     ) -> Result<(), DomainError> {
-        // Read anew: another gateway may have taken one just now.
+        // Bypass the cache: another gateway may have just taken a snapshot.
         let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
         let (Some(snapshots), Some(version)) = (snapshots.filter(|s| !s.snapshots.is_empty()), row.live())
         else {
@@ -111,7 +112,7 @@ impl Objects {
         }
     }
 
-    /// When the next version, or delete marker, took the place of this one.
+    /// When the next version or delete marker replaced this version. `None` if it is the latest.
     async fn replaced_ms(
         &self,
         bucket: &Bucket,

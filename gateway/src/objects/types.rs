@@ -1,4 +1,5 @@
-//! Requests and results about objects and uploads. No HTTP, no XML: an API translates to and from these.
+//! The requests and results of operations on objects and uploads. They are independent of HTTP and XML, which the API
+//! layer translates.
 
 use super::checksums;
 use crate::blocks::body::BodyChecks;
@@ -13,23 +14,24 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Under which name an object's tags stand among its headers, as a request gives them. They are never given back with those.
+/// The stored header that holds an object's tags, in the form in which requests give them. It is never returned with
+/// the other headers.
 pub const TAGS: &str = "x-amz-tagging";
 
-/// One PUT of an object.
+/// A PutObject request, without its body.
 #[derive(Clone, Debug)]
 pub struct PutObject {
     pub bucket: Arc<Bucket>,
     pub key: String,
-    /// To be given back with the object, names in lower case.
+    /// The headers to store and return with the object. Names are in lower case.
     pub headers: Headers,
     pub checks: BodyChecks,
 }
 
-/// A version of an object as clients name it.
+/// A version id as clients see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionName {
-    /// What was written while the bucket kept no versions.
+    /// The version written while versioning was off or suspended.
     Null,
     Kept(VersionId),
 }
@@ -62,7 +64,7 @@ impl FromStr for VersionName {
     }
 }
 
-/// What a PUT made.
+/// The result of writing an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutDone {
     pub version: VersionName,
@@ -77,20 +79,20 @@ pub struct PutDone {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartView {
     pub number: u16,
-    /// Parts of the whole object; 0 for an object of a single PUT, whose only part is 1.
+    /// The number of parts in the object. It is 0 for an object from a single PUT, which can still be read as part 1.
     pub count: u16,
-    /// First byte in the object.
+    /// The offset of the part's first byte in the object.
     pub offset: u64,
     pub size: u64,
 }
 
-/// What HEAD shows, and GET before its bytes.
+/// An object's metadata, as HEAD and GET return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectHead {
-    /// With its detail.
+    /// Includes the detail: headers, checksum, parts and data.
     pub version: ObjectVersion,
     pub stamp: Stamp,
-    /// The part asked for.
+    /// The requested part, if any.
     pub part: Option<PartView>,
 }
 
@@ -100,23 +102,23 @@ impl ObjectHead {
         self.version.detail.as_deref().ok_or_else(missing)
     }
 
-    /// Headers given at the upload.
+    /// The headers stored with the object.
     pub fn headers(&self) -> &[(String, String)] {
         self.version.detail.as_ref().map_or(&[], |d| &d.headers)
     }
 
-    /// The extra checksum of the whole object.
+    /// The object's additional checksum (`x-amz-checksum-*`), if it has one.
     pub fn checksum(&self) -> Option<Checksum> {
         self.version.detail.as_deref().and_then(checksums::of_object)
     }
 }
 
-/// A copy within the cluster. The source was opened before (so that its conditions could be judged).
+/// The destination and options of a copy. The caller opens the source first, to check the conditions on it.
 #[derive(Clone, Debug)]
 pub struct CopyObject {
     pub bucket: Arc<Bucket>,
     pub key: String,
-    /// `Some`: replace the source's headers (metadata directive REPLACE).
+    /// Headers that replace the source's (metadata directive `REPLACE`). `None` keeps the source's.
     pub headers: Option<Headers>,
     /// Ask for a full-object checksum of this algorithm. The data is read once if it can't be derived from the source's.
     pub checksum: Option<ChecksumAlgorithm>,
@@ -127,25 +129,25 @@ pub struct CopyObject {
 pub enum ListStart {
     #[default]
     Beginning,
-    /// Behind this key or rolled-up prefix (v1 marker, v2 start-after). A rolled-up prefix that contains it
-    /// (`a/` for `a/b`) is behind as well.
+    /// After this key or common prefix (`marker` in v1, `start-after` in v2). A common prefix that contains the key,
+    /// such as `a/` for `a/b`, is skipped too.
     After(String),
-    /// Where [`Listing::next`] said.
+    /// At a continuation token from [`Listing::next`].
     Token(String),
 }
 
-/// A listing of objects or uploads.
+/// A request for one page of objects.
 #[derive(Clone, Debug, Default)]
 pub struct ListRequest {
     pub prefix: String,
-    /// Not empty.
+    /// An empty delimiter is treated as none.
     pub delimiter: Option<String>,
     pub start: ListStart,
-    /// Entries and rolled-up prefixes together; at most 1,000. 0 gives an empty, complete page.
+    /// The limit on entries and common prefixes together, at most 1,000. 0 gives an empty page that is not truncated.
     pub max: usize,
 }
 
-/// One entry of a listing, in order.
+/// An entry or a common prefix in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listed<T> {
     Entry(T),
@@ -167,7 +169,7 @@ impl Listed<ObjectEntry> {
 pub struct Listing<T> {
     /// In order of keys.
     pub entries: Vec<Listed<T>>,
-    /// `Some`: truncated; give it back as [`ListStart::Token`]. Printable.
+    /// Set if the listing is truncated: a printable continuation token for [`ListStart::Token`].
     pub next: Option<String>,
 }
 
@@ -193,7 +195,7 @@ impl<T> Listing<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
     pub key: String,
-    /// Without its detail.
+    /// Excludes the detail.
     pub version: ObjectVersion,
 }
 
@@ -202,13 +204,13 @@ pub struct ObjectEntry {
 pub enum UploadStart {
     #[default]
     Beginning,
-    /// Behind all uploads of this key (or rolled-up prefix).
+    /// After all uploads of this key or common prefix.
     AfterKey(String),
-    /// Behind this upload of this key.
+    /// After this upload of this key.
     After(String, UploadId),
 }
 
-/// A listing of uploads.
+/// A request for one page of open uploads.
 #[derive(Clone, Debug, Default)]
 pub struct ListUploads {
     pub prefix: String,
@@ -256,11 +258,11 @@ pub struct CreateUpload {
     pub bucket: Arc<Bucket>,
     pub key: String,
     pub headers: Headers,
-    /// Which checksum the parts carry and how the object's is made of them.
+    /// The checksum algorithm of the parts, and how the object's checksum is derived from theirs.
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
 }
 
-/// Names an upload.
+/// Identifies a multipart upload.
 #[derive(Clone, Debug)]
 pub struct UploadRef {
     pub bucket: Arc<Bucket>,
@@ -268,7 +270,7 @@ pub struct UploadRef {
     pub upload: UploadId,
 }
 
-/// What storing a part made.
+/// The result of storing a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartDone {
     /// MD5 in hex, without quotes.
@@ -292,14 +294,14 @@ pub struct PartInfo {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartListing {
     pub parts: Vec<PartInfo>,
-    /// `Some`: truncated, go on behind this number.
+    /// Set if the listing is truncated: the part number to continue after.
     pub next: Option<u16>,
     pub upload: UploadEntry,
     /// The headers that the object will be stored with.
     pub headers: Headers,
 }
 
-/// A part that a complete names.
+/// A part as a CompleteMultipartUpload request names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedPart {
     pub number: u32,
@@ -319,7 +321,7 @@ pub struct ExpectedChecksum {
     pub parts: Option<usize>,
 }
 
-/// Completing an upload.
+/// A CompleteMultipartUpload request.
 #[derive(Clone, Debug)]
 pub struct CompleteUpload {
     pub target: UploadRef,
@@ -330,20 +332,20 @@ pub struct CompleteUpload {
     pub size: Option<u64>,
 }
 
-/// What a delete left or took away besides the object.
+/// The result of a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
-    /// The delete marker that was made, or that was itself deleted.
+    /// The delete marker that was created or deleted, if any.
     pub marker: Option<VersionName>,
 }
 
-/// One object to delete.
+/// A request to delete an object or one of its versions.
 #[derive(Clone, Debug, Default)]
 pub struct Deletion {
     pub key: String,
     pub version: Option<VersionName>,
     pub condition: Option<Condition>,
-    /// Whether retention that may be ended before its time is to be ended.
+    /// Whether to bypass a governance retention (`x-amz-bypass-governance-retention`).
     pub bypass: bool,
 }
 
@@ -357,7 +359,7 @@ pub enum VersionKind {
     DeleteMarker,
 }
 
-/// What became of one key of a delete of many.
+/// The result for one entry of a DeleteObjects request.
 #[derive(Clone, Debug)]
 pub struct DeleteOutcome {
     pub key: String,
@@ -370,15 +372,15 @@ pub struct DeleteOutcome {
 pub enum VersionStart {
     #[default]
     Beginning,
-    /// Behind all versions of this key (or rolled-up prefix).
+    /// After all versions of this key or common prefix.
     AfterKey(String),
-    /// Behind all keys that begin so.
+    /// After all keys with this prefix.
     AfterPrefix(String),
-    /// Behind this version of this key.
+    /// After this version of this key.
     After(String, VersionName),
 }
 
-/// A listing of versions.
+/// A request for one page of versions.
 #[derive(Clone, Debug, Default)]
 pub struct ListVersions {
     pub prefix: String,
@@ -393,32 +395,32 @@ pub struct VersionEntry {
     pub key: String,
     pub name: VersionName,
     pub is_latest: bool,
-    /// Of the row that says so.
+    /// The stamp of the row that this entry was read from.
     pub stamp: Stamp,
-    /// Without its detail.
+    /// Excludes the detail.
     pub version: ObjectVersion,
 }
 
-/// A way back to what objects were at a moment.
+/// A request to restore the objects under a prefix to their state at `at_ms`.
 #[derive(Clone, Debug, Default)]
 pub struct Restore {
     pub prefix: String,
     pub at_ms: u64,
-    /// Objects that were not there go.
+    /// Also delete objects that did not exist at that time.
     pub exact: bool,
-    /// Only counts.
+    /// Count the changes without making them.
     pub dry_run: bool,
-    /// Where an earlier call ended.
+    /// The key to continue after, from the previous batch's `next`.
     pub after: Option<String>,
 }
 
-/// What a call of it did.
+/// The result of one batch of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
     pub objects: u64,
     pub removed: u64,
-    /// When each object was deleted that is not restored, because it did not exist at the requested time.
+    /// The deletion time of each object that stays deleted because it did not exist at the requested time.
     pub still_deleted_ms: Vec<u64>,
-    /// `Some`: there is more behind this key.
+    /// Set if more keys remain: the key to continue after.
     pub next: Option<String>,
 }

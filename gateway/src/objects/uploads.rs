@@ -1,8 +1,8 @@
-//! Multipart uploads as a whole: create, look up, abort.
+//! Creating, looking up and aborting multipart uploads.
 //!
-//! Round trips: create 1; abort 2 (look, then close). An abort leaves the parts to the storage nodes, which drop what
-//! a closed upload held. Aborting an upload while it is being completed may come too late or win; either way the
-//! object is whole or not there, since a complete makes references of its own before it commits.
+//! Creating takes one round trip. Aborting takes two: it reads the upload's row and then closes it. Storage nodes
+//! delete the parts of a closed upload themselves. An abort that races with a completion may win or lose. Either way
+//! the object is complete or absent, because a completion adds its own block references before it commits.
 
 use super::row::check_key;
 use super::types::{CreateUpload, UploadRef};
@@ -19,7 +19,6 @@ use hayloft_common::schema::{
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
 
-/// An upload that is open.
 pub(crate) struct OpenUpload {
     pub(crate) row: UploadRow,
     pub(crate) headers: Headers,
@@ -45,7 +44,8 @@ impl UploadRef {
     }
 }
 
-/// The row that closes an upload for good; `completed`: the stamp of the object's row that goes with it.
+/// The row that closes an upload permanently. `completed` is the stamp of the object's row that is written with it, or
+/// `None` for an abort.
 pub(crate) fn closed(row: &UploadRow, completed: Option<Stamp>) -> RowBytes {
     row_bytes(&UploadRow { state: UploadState::Closed, completed, ..row.clone() })
 }
@@ -59,10 +59,10 @@ impl Objects {
             let reason = format!("{algorithm:?} of parts can't be combined to one of the full object");
             return Err(DomainError::InvalidArgument { reason });
         }
-        // Looked at now, so that nobody uploads what can't become an object.
+        // Check the quota now, so that the client does not upload parts that cannot become an object.
         self.admit_object(&create.bucket, &create.key, 0).await?;
         let created_ms = self.rows.env.wall_millis();
-        // The time first: uploads of a key are listed by their ids, and the oldest is to come first.
+        // The id begins with the time, because the uploads of a key are listed by id and the oldest must come first.
         let mut upload = UploadId(self.rows.env.random_bytes());
         upload.0[..6].copy_from_slice(&created_ms.to_be_bytes()[2..]);
         let mut headers = create.headers;
@@ -81,7 +81,7 @@ impl Objects {
         Ok(upload)
     }
 
-    /// The upload, if it is open. 1 R.
+    /// Reads an upload, and fails with `NoSuchUpload` unless it is open. One round trip.
     pub(crate) async fn open_upload(&self, upload: &UploadRef) -> Result<OpenUpload, DomainError> {
         self.open_upload_as(Reading::Plain, upload).await
     }
@@ -95,7 +95,7 @@ impl Objects {
         self.opened(upload, row)
     }
 
-    /// The upload's row, open or closed. 1 R.
+    /// Reads an upload's row, open or closed. One round trip.
     pub(crate) async fn upload_row(
         &self,
         reading: Reading,
@@ -106,7 +106,7 @@ impl Objects {
         self.rows.read_as(reading, upload.partition_key(), sort_key).await
     }
 
-    /// The upload of that row, if it is open.
+    /// Unpacks an upload's row and caches its checksum settings. Fails with `NoSuchUpload` if the upload is closed.
     pub(crate) fn opened(&self, upload: &UploadRef, row: UploadRow) -> Result<OpenUpload, DomainError> {
         match row.state.clone() {
             UploadState::Open { headers, checksum } => {

@@ -1,7 +1,8 @@
-//! One version of an object: reading it, and changing its headers.
+//! Reading a specific version of an object, and changing its stored headers.
 //!
-//! Whatever changes what is kept of a key is a write of the object's row that depends on what is there, also if that row stays
-//! as it is. So all changes of a key have one order, and none is judged on what another has just taken away.
+//! Every change to an existing version is a conditional write of the object's row, even if the content of that row
+//! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
+//! has just deleted.
 
 use super::Objects;
 use super::get::{OpenObject, head_of};
@@ -18,7 +19,7 @@ use hayloft_common::schema::{
 };
 use hayloft_common::stamp::Stamp;
 
-/// Kept rows read at once to find the newest that is live.
+/// The number of version rows per read in a search for the newest live one.
 const PAGE: usize = 20;
 
 pub(super) fn slot_of(name: VersionName) -> Slot {
@@ -32,13 +33,14 @@ pub(super) fn is_named(version: &ObjectVersion, name: VersionName) -> bool {
     VersionName::of(version.id) == name
 }
 
-/// Which place a version has among others: one that is not kept tells no more than its date.
+/// A version's position in its key's history. It comes from the id, or from the modification time if the id is
+/// unversioned.
 pub(crate) fn born(version: &ObjectVersion) -> Stamp {
     let by_date = Stamp { micros: version.modified_ms.saturating_mul(1000), writer: 0 };
     version.id.born().unwrap_or(by_date)
 }
 
-/// Refuses a delete marker where an object is wanted.
+/// Fails if the row holds a delete marker.
 fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
     let Some(marker) = row.live().filter(|version| version.is_marker()) else { return Ok(()) };
     let (key, version) = (row.key.clone(), name.to_string());
@@ -98,7 +100,7 @@ impl Objects {
         self.rows.read_as(reading, partition_key, sort_key).await
     }
 
-    /// The row of a version, or of a delete marker. 1 R, or 2.
+    /// Reads the row of a version or delete marker. One or two round trips.
     async fn version_row(
         &self,
         bucket: &Bucket,
@@ -113,8 +115,10 @@ impl Objects {
         self.version_under(bucket, key, name, current.as_ref()).await
     }
 
-    /// What stands in the row of its own that a version has, tombstones included: as the object's row brings it, if that is it; for a
-    /// version `null` that has none, the object's row. That it is gone holds for all who read later, too. 1 R, or none; seldom 2.
+    /// The version's own row, which may be a tombstone. If the version is the current object, the row is derived from
+    /// `current`; for a `null` version without a row of its own, it is `current` itself. Otherwise the read is
+    /// monotonic, so a version found deleted is also deleted for all later readers. No round trip in the first case,
+    /// otherwise one, rarely two.
     pub(super) async fn stored_under(
         &self,
         bucket: &Bucket,
@@ -129,7 +133,7 @@ impl Objects {
         }
     }
 
-    /// The same where the object's row is known. 1 R, unless that is it.
+    /// As `version_row`, given the object's row. One round trip, or none if that row holds the version.
     pub(super) async fn version_under(
         &self,
         bucket: &Bucket,
@@ -171,7 +175,8 @@ impl Objects {
         Ok(OpenObject::of(head, self.blocks.clone()))
     }
 
-    /// Some of what is kept of a key, without details: newest first, `null` last. `from`: where the page before ended.
+    /// Reads a page of a key's version rows, without their details: newest first, and `null` last. `from` is the
+    /// position that the previous page returned.
     pub(super) async fn kept_page(
         &self,
         bucket: &Bucket,
@@ -189,7 +194,7 @@ impl Objects {
         self.rows.read_range(Reading::Plain, &partition_key, from, to, limit).await
     }
 
-    /// The newest of what is kept of a key and `counts`: a version or a delete marker, with its detail.
+    /// The key's newest version or delete marker for which `counts` is true, with its detail.
     pub(crate) async fn newest_kept(
         &self,
         bucket: &Bucket,
@@ -216,7 +221,7 @@ impl Objects {
         }
     }
 
-    /// The delete marker because of which there is no object, if there is one.
+    /// The key's newest version, if it is a delete marker.
     pub async fn latest_marker(
         &self,
         bucket: &Bucket,
@@ -227,8 +232,8 @@ impl Objects {
         Ok(marker.map(|version| VersionName::of(version.id)))
     }
 
-    /// Changes what is stored with an object besides its bytes, unless `change` refuses. It stays the same version, with its date.
-    /// Returns its id. 2 R, or 3.
+    /// Changes the stored headers of a version, or of the current object if `name` is `None`, unless `change` fails.
+    /// The version keeps its id, which is returned, and its modification time. Two or three round trips.
     pub async fn change_headers(
         &self,
         bucket: &Bucket,
@@ -244,8 +249,8 @@ impl Objects {
                 Outcome::Committed(Committed::Last) => {
                     return plan.id.ok_or_else(|| DomainError::NoSuchKey { key: key.to_owned() });
                 }
-                // Others have built on an earlier attempt, perhaps without seeing the version's row that came with it. So the change is
-                // applied again to what they left.
+                // Other writers have built on an earlier attempt, perhaps without seeing the version's row that came
+                // with it. The change is therefore applied again to the state that they left.
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(read_object(bucket, key), key).await?;
                 }
@@ -256,7 +261,8 @@ impl Objects {
     }
 }
 
-/// The object's row, and that of the version which is changed if it is another. `stored`: see [`Objects::stored_under`].
+/// Builds the rows of a header change: the object's row and, if the version is noncurrent, the version's row. `stored`
+/// comes from [`Objects::stored_under`].
 fn changed(
     bucket: &Bucket,
     key: &str,

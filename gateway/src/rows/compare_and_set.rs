@@ -16,8 +16,9 @@ use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::Found;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 
-/// How often a plain write with an unknown outcome may still be repeated. Every client would repeat it on the error anyway. A reader may
-/// then see the write twice, before and after another one (`common/docs/conditional-writes.md`, "Unknown outcomes").
+/// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
+/// anyway. A reader may then see the write twice, before and after another one (`common/docs/conditional-writes.md`,
+/// "Unknown outcomes").
 pub(crate) struct Repeats(usize);
 
 impl Repeats {
@@ -25,7 +26,8 @@ impl Repeats {
         Self(if rows.repeat_overtaken { MAX_WRITE_ATTEMPTS } else { 0 })
     }
 
-    /// Succeeds if a plain write that ended with this error is to be repeated.
+    /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
+    /// Returns any other error, and this one too once no repeat is left.
     pub(crate) fn allow_after(&mut self, error: DomainError) -> Result<(), DomainError> {
         match error {
             DomainError::Overtaken if self.0 > 0 => {
@@ -45,7 +47,7 @@ pub(crate) enum Ended {
 }
 
 impl Rows {
-    /// Starts a write of an object's row with a client's condition, and fails if the condition does.
+    /// Starts a write of an object's row that has a client's condition. Fails at once if it finds the condition false.
     pub(crate) async fn begin_write_if(
         &self,
         read: ReadRow,
@@ -67,8 +69,8 @@ impl Rows {
         self.begin_write_above(read, key, Stamp::ZERO, None).await
     }
 
-    /// Sends the rows that `make` builds, the object's first, as a plain write. Returns their stamp and, if nodes refused it as outdated,
-    /// the conditional write that continues it. One round trip, or two.
+    /// Sends the rows that `make` builds, the object's first, as a plain write. Returns their stamp and, if nodes
+    /// refused the write as outdated, the conditional write that continues it. One round trip, or two if it is refused.
     pub(crate) async fn write_optimistically(
         &self,
         read: ReadRow,
@@ -84,6 +86,8 @@ impl Rows {
         Ok((stamp, Some(self.begin_write_above(read, key, newest, tried).await?)))
     }
 
+    /// As `begin_write`, with a ballot above `floor`. `tried` is a refused plain write that counts as the first
+    /// attempt.
     async fn begin_write_above(
         &self,
         read: ReadRow,
@@ -99,7 +103,7 @@ impl Rows {
         ConditionalWrite::begin(operation, None, key, turn).await
     }
 
-    /// Continues a refused plain write that some node may have taken. `None`: it took effect after all.
+    /// Continues a refused plain write that some node may have stored. Returns `None` if it took effect after all.
     pub(crate) async fn resume_plain_write(
         &self,
         read: ReadRow,
@@ -112,7 +116,8 @@ impl Rows {
         Ok((write.status() == Status::Open).then_some(write))
     }
 
-    /// A conditional write of a single row that has no versions to take care of. `judge` checks the current row; `make` builds the new one.
+    /// Runs a conditional write of a single row that needs no handling of versions. For each attempt, `judge` checks
+    /// the current row and `make` builds the new one with the attempt's ballot as its stamp.
     pub(crate) async fn compare_and_set(
         &self,
         read: ReadRow,
@@ -162,6 +167,8 @@ impl Rows {
             match self.store.put_rows(place, stamp, make(stamp)).await? {
                 Put::Done => return Ok(()),
                 Put::Outdated { newest, tried: Some(tried) } => {
+                    // Some node may hold the rows. Each row is a consensus register of its own, so each is resumed
+                    // separately.
                     let one = |n: usize| {
                         let (read, tried) = (reads[n].clone(), tried.of_one_row(n));
                         async move {

@@ -1,4 +1,9 @@
-//! Typed rows by quorum: read, merged and repaired; written plainly, or if a condition holds.
+//! Quorum reads and writes of typed rows.
+//!
+//! Every write carries a *stamp* from a hybrid logical clock, and the row with the higher stamp wins. A *plain* write
+//! sends its rows to a write quorum in one round trip (`write`). A *conditional* write replaces exactly the row that it
+//! has read, in two (`conditional`). Reads merge the replies of a read quorum (`read`) and repair the nodes that lag
+//! (`repair`).
 
 pub(crate) mod compare_and_set;
 pub(crate) mod conditional;
@@ -21,15 +26,15 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use turns::Turns;
 
-/// The rows of all tables, as quorums know them. One for a gateway.
+/// Access to the rows of all tables. A gateway has one instance.
 pub(crate) struct Rows {
     pub(crate) env: Env,
     pub(crate) store: Arc<dyn Store>,
-    /// Orders the writes.
+    /// Issues the stamps that order writes.
     pub(crate) clock: HybridClock,
     repairs: Arc<Semaphore>,
     turns: Arc<Turns>,
-    /// See `DomainConfig`.
+    /// Whether a write without a condition is repeated when its outcome cannot be determined. Otherwise it fails.
     repeat_overtaken: bool,
 }
 
@@ -44,8 +49,9 @@ pub(crate) fn decode<R: Row>(bytes: &[u8]) -> Result<R, DomainError> {
     codec::decode(bytes).map_err(|e| DomainError::Damaged { detail: e.to_string() })
 }
 
-/// Awaits all `calls`, [`FAN_OUT`] at once; the results in order, or the first error. (A vector of futures rather
-/// than a stream of borrows: the compiler can't see that those are `Send`.)
+/// Awaits all `calls`, at most [`FAN_OUT`] at a time. Returns the results in order, or the first error.
+///
+/// It takes a vector because the compiler cannot prove that a stream of borrowing futures is `Send`.
 pub(crate) async fn all<T, E, F: Future<Output = Result<T, E>>>(calls: Vec<F>) -> Result<Vec<T>, E> {
     stream::iter(calls).buffered(FAN_OUT).try_collect().await
 }

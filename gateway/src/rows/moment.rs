@@ -1,11 +1,13 @@
-//! How long ago something was, by two clocks: the larger of what the monotonic and the wall clock say. The one stands
-//! still while a machine sleeps or a virtual one is paused, the other may be set back. What must not happen late asks
-//! for the age; that a wall clock which jumps forward makes things look older costs a retry.
+//! Measuring elapsed time with both the monotonic and the wall clock.
+//!
+//! The monotonic clock stops while a machine is suspended or a virtual machine is paused, and the wall clock can be set
+//! back. Either alone could underestimate an age, which is unsafe for work that must not happen late. The age is
+//! therefore the larger of the two. A wall clock that jumps forward overestimates it, which only costs a retry.
 
 use hayloft_common::env::Env;
 use std::time::Duration;
 
-/// A point in time, for ages within this process only.
+/// A point in time. It is meaningful only within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     monotonic: Duration,
@@ -17,13 +19,13 @@ impl Moment {
         Self { monotonic: env.now(), wall_ms: env.wall_millis() }
     }
 
-    /// The time since, at least.
+    /// The time elapsed, by whichever clock reports more.
     pub(crate) fn age(&self, env: &Env) -> Duration {
         let wall = Duration::from_millis(env.wall_millis().saturating_sub(self.wall_ms));
         env.now().saturating_sub(self.monotonic).max(wall)
     }
 
-    /// The earlier one, by each clock.
+    /// The earlier of two moments, taken separately for each clock.
     pub(crate) fn min(self, other: Self) -> Self {
         Self { monotonic: self.monotonic.min(other.monotonic), wall_ms: self.wall_ms.min(other.wall_ms) }
     }

@@ -1,17 +1,17 @@
-//! Conditions of writes: what must hold of the object that is there.
+//! The preconditions that clients can put on a write, and how they are checked against the current object.
 
 use crate::error::DomainError;
 use hayloft_common::cas::{Mark, Wanted};
 use hayloft_common::schema::ObjectVersion;
 
-/// What must hold of the object that is there for a write to be done.
+/// What must be true of the current object for a write to commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// There is none (`If-None-Match: *`).
+    /// No object exists (`If-None-Match: *`).
     Absent,
-    /// There is one (`If-Match: *`).
+    /// An object exists (`If-Match: *`).
     Present,
-    /// There is one with this `ETag`, without quotes (`If-Match`).
+    /// An object exists and has this `ETag`, given without quotes (`If-Match`).
     Etag(String),
     /// Any other combination of conditions.
     Compound(Box<Compound>),
@@ -35,7 +35,7 @@ pub struct Compound {
 pub enum Etags {
     /// `*`.
     Any,
-    /// Without quotes.
+    /// A list of `ETag`s, without quotes.
     OneOf(Vec<String>),
 }
 
@@ -65,11 +65,12 @@ impl Compound {
     }
 }
 
-/// A condition, and whose call makes it.
+/// A precondition and the request that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     pub holds: Precondition,
-    /// If the client says which call this is: one that took effect before succeeds again, since nobody else was faster.
+    /// The request's idempotency token, if the client sent one. A retry of a request that took effect then succeeds,
+    /// instead of failing its condition on the object that it wrote itself.
     pub call: Option<Mark>,
 }
 
@@ -80,6 +81,7 @@ impl From<Precondition> for Condition {
 }
 
 impl Precondition {
+    /// The part of the condition that storage nodes can evaluate. For a compound condition it is weaker than the whole.
     pub(super) fn wanted(&self) -> Wanted {
         match self {
             Self::Absent => Wanted::Nothing,
@@ -90,7 +92,7 @@ impl Precondition {
         }
     }
 
-    /// Fails if an object with this `ETag`, or the lack of one, refutes the condition. Size and date are not checked.
+    /// Checks the `ETag` conditions only, not size and date. `etag` is `None` if there is no object.
     pub(super) fn check_etag(&self, etag: Option<&str>, key: &str) -> Result<(), DomainError> {
         let (matches, is_excluded) = match self {
             Self::Absent => (true, etag.is_some()),
@@ -109,7 +111,7 @@ impl Precondition {
         }
     }
 
-    /// Fails unless the condition holds of this object, or of the lack of one.
+    /// Checks the whole condition. `object` is `None` if there is no object.
     pub(crate) fn check(&self, object: Option<&ObjectVersion>, key: &str) -> Result<(), DomainError> {
         self.check_etag(object.map(|object| object.etag.as_str()), key)?;
         let (Self::Compound(all), Some(object)) = (self, object) else { return Ok(()) };

@@ -1,19 +1,19 @@
-//! Reads by quorum: what the replies come to, and what is done where they differ.
+//! Quorum reads: merging the replies, and handling replies that differ.
 //!
-//! A plain read ([`Reading::Plain`]) sees every write that was acknowledged before it began. What it sees beyond that (a
-//! write that failed half way, or is under way) a later one may miss, since its quorum may be another. Nodes that
-//! lag are repaired beside the request.
+//! A plain read ([`Reading::Plain`]) sees every write that was acknowledged before it began. It may also see a write
+//! that is in progress or failed halfway, which a later read from a different quorum may miss. Nodes that lag are
+//! repaired in the background.
 //!
-//! A monotonic read ([`Reading::Monotonic`]) answers only what every later read sees too: unless the replies agree
-//! and that is proof ([`Replies::lasting`]; why: `common/docs/design.md`, "Monotonic reads"), their merge is on a write quorum before the answer is given, and
-//! without one the read fails. The merge written back is one that a quorum read gave, so it holds whatever an earlier
-//! monotonic read answered; hence reads never go back, through whatever gateways. A tombstone is an answer
-//! like any other: what was seen gone stays gone. What is answered of no row at all needs no proof, since nothing
-//! can be older.
+//! A monotonic read ([`Reading::Monotonic`]) returns only data that every later read also sees. If the replies agree
+//! and come from enough nodes to prove that ([`Replies::lasting`]), it answers at once. Otherwise it first writes the
+//! merged row back to a write quorum, and fails if it cannot. The merged row comes from a quorum read, so it includes
+//! whatever an earlier monotonic read returned. Reads therefore never go back in time, whichever gateways serve them
+//! (`common/docs/design.md`, "Monotonic reads"). Tombstones are treated like any other row, so an object that was seen
+//! deleted stays deleted. The absence of any row needs no write-back, because no state is older.
 //!
-//! A merge is only as good as its read is recent ([`REPAIR_MAX_AGE`]): a gateway that was stopped in between could
-//! bring back rows whose tombstones were written and collected meanwhile. Late ones are dropped; a monotonic read that a
-//! clock's jump or a machine's sleep made late is begun again, once ([`Rows::is_late`]).
+//! A merged row may be written back only within [`REPAIR_MAX_AGE`] of the read. A gateway that was paused for longer
+//! could resurrect a row whose tombstone has been written and garbage collected in the meantime. Late read repairs are
+//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_late`]).
 
 use super::moment::Moment;
 use super::{Rows, all, decode};
@@ -25,27 +25,27 @@ use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::table::{ReadRange, ReadRow};
 use std::collections::BTreeMap;
 
-/// What a read promises about later ones.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// Nothing.
+    /// A later read may return older data, if this one saw a write that was not acknowledged.
     Plain,
-    /// They see what it saw.
+    /// Every later read returns the same data or newer.
     Monotonic,
 }
 
 impl Reading {
-    /// What the reads of a bucket's clients promise.
+    /// The level that the bucket is configured to give its clients.
     pub(crate) fn of(bucket: &BucketRow) -> Self {
         if bucket.monotonic_reads.value { Self::Monotonic } else { Self::Plain }
     }
 }
 
-/// One row of a range as the replies have it.
+/// One row of a range read, merged over the replies that contain it.
 pub(crate) struct Seen<R> {
     pub(crate) row: R,
     first: Vec<u8>,
-    /// Replies that have it as the first one has.
+    /// The number of replies whose encoding of the row equals `first`.
     same: usize,
 }
 
@@ -59,13 +59,13 @@ impl<R: Row> Seen<R> {
         self.row.merge(row);
     }
 
-    /// Whether each of the `replies` has it just so.
+    /// Whether all `replies` contain the row, byte for byte the same.
     pub(crate) fn is_agreed(&self, replies: usize) -> bool {
         self.same == replies
     }
 }
 
-/// Merges the replies of a quorum. The flag says whether a node that answered lacks something.
+/// Merges the replies of a quorum. The flag is true if they differ, which means that some node needs repair.
 fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError> {
     let differ = replies.windows(2).any(|pair| pair[0] != pair[1]);
     let mut merged: Option<R> = None;
@@ -83,17 +83,18 @@ fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError
 }
 
 impl Rows {
-    /// A row as a read quorum knows it, tombstones included. 1 R.
+    /// A plain read of one row, which may be a tombstone. One round trip.
     pub(crate) async fn read<R: Row>(
         &self,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
     ) -> Result<Option<R>, DomainError> {
-        // In a box: most callers have a cache, and would move the room for this about with every request.
+        // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
+        // moves.
         Box::pin(self.read_as(Reading::Plain, partition_key, sort_key)).await
     }
 
-    /// A row as a read quorum knows it, tombstones included. 1 R; 2 if it has to be made to last.
+    /// Reads one row, which may be a tombstone. One round trip, or two if a monotonic read has to write it back.
     pub(crate) async fn read_as<R: Row>(
         &self,
         what: Reading,
@@ -110,12 +111,13 @@ impl Rows {
         self.repaired(what, asked, &replies).await
     }
 
-    /// Whether a read that was answered just now can't be written back any more, which a monotonic one may have to be.
+    /// Whether a monotonic read that began at `asked` is too old to be written back, and so has to be repeated.
     pub(crate) fn is_late(&self, what: Reading, asked: Moment) -> bool {
         what == Reading::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
     }
 
-    /// The merge of replies to a read that began at `asked`.
+    /// Merges the replies to a read that began at `asked`. A monotonic read waits for any write-back that it needs; a
+    /// plain read starts a repair in the background.
     pub(crate) async fn repaired<R: Row>(
         &self,
         what: Reading,
@@ -133,8 +135,8 @@ impl Rows {
         Ok(row)
     }
 
-    /// All rows of a range as a read quorum knows them, tombstones included, up to `limit` (about). Returns where to
-    /// go on, if there is more. Rows of objects come without their details.
+    /// Reads about `limit` rows of a range, tombstones included. Also returns the sort key to continue from, if there
+    /// are more. Rows of objects come without their details.
     pub(crate) async fn read_range<R: Row>(
         &self,
         what: Reading,
@@ -161,7 +163,7 @@ impl Rows {
                 again = false;
                 continue;
             }
-            // What every reply covers: below the lowest point at which one of them stopped.
+            // The merge is complete only below the lowest key at which a reply stopped.
             let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
             let mut page: BTreeMap<Vec<u8>, Seen<R>> = BTreeMap::new();
             for bytes in replies.all.iter().flat_map(|r| &r.rows) {
@@ -180,7 +182,7 @@ impl Rows {
             if what == Reading::Monotonic {
                 let sure = |seen: &&Seen<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
                 if R::TABLE == TableId::Object {
-                    // A range gives these without their details: nothing to write back.
+                    // These rows lack their details and so cannot be written back. They are read again in full.
                     let doubtful = page.iter().filter(|(_, seen)| sure(seen)).map(|(key, _)| key.clone());
                     let doubtful: Vec<Vec<u8>> = doubtful.collect();
                     for mut row in self.read_lasting::<R>(partition_key, &doubtful).await? {
@@ -200,15 +202,15 @@ impl Rows {
         }
     }
 
-    /// Reads rows of one partition key again, whole, and makes them last. In the order of `keys`; rows that a quorum
-    /// knows nothing of are left out.
+    /// Reads rows of one partition in full, and writes back those that are not known to be on a write quorum. Returns
+    /// them in the order of `keys`, without those that no node of the quorum has.
     pub(crate) async fn read_lasting<R: Row>(
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
     ) -> Result<Vec<R>, DomainError> {
         let mut out = Vec::with_capacity(keys.len());
-        // In groups, so that none gets old before it is written back.
+        // In groups, so that no read exceeds `REPAIR_MAX_AGE` before it is written back.
         for keys in keys.chunks(8 * FAN_OUT) {
             out.extend(self.read_lasting_group(partition_key, keys).await?);
         }

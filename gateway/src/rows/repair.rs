@@ -1,4 +1,4 @@
-//! Read repair: the merge of what a quorum answered goes to the nodes that lack it.
+//! Read repair: writing the merged result of a quorum read back to the replicas.
 
 use super::{Rows, all};
 use crate::error::DomainError;
@@ -11,7 +11,8 @@ use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 
 impl Rows {
-    /// Writes a merged row back, beside the request.
+    /// Writes a merged row back in the background. This is best effort: it is skipped if too many repairs are running
+    /// or the read is too old, and anti-entropy repairs the row later.
     pub(super) fn repair<R: Row>(&self, asked: Moment, row: &R) {
         let Ok(permit) = self.repairs.clone().try_acquire_owned() else { return };
         let (env, store) = (self.env.clone(), self.store.clone());
@@ -30,8 +31,8 @@ impl Rows {
         });
     }
 
-    /// Writes merged rows of one partition to a write quorum, in batches side by side. `Unavailable` when that can't be
-    /// done in time.
+    /// Writes merged rows of one partition to a write quorum, in concurrent batches. Fails with `Unavailable` unless
+    /// that completes within `REPAIR_MAX_AGE` of the read.
     pub(crate) async fn write_back(
         &self,
         asked: Moment,
@@ -60,7 +61,7 @@ impl Rows {
     }
 }
 
-/// Rows in messages of a size that is no burden.
+/// Splits rows into batches of bounded count and size. A row above the size limit gets a batch of its own.
 fn batches(rows: Vec<RowBytes>) -> Vec<Vec<RowBytes>> {
     let mut out: Vec<Vec<RowBytes>> = Vec::new();
     let mut bytes = 0;

@@ -1,11 +1,15 @@
-//! Conditional writes of one row through this gateway come one after another, and learn from one another.
+//! A queue per row that serializes this gateway's conditional writes, and lets them share what they learn.
 //!
-//! Proposers that act at once take the row from each other; so of those at one gateway only one acts at a time, and
-//! contention is between gateways, however many clients there are. Who waited may find its condition refuted without
-//! asking anybody: if the row that another one has written, or judged, stood at some moment since it came, then
-//! it may be judged at that moment. Only what surely stood refutes; what was merely seen saves a round trip of looking.
+//! Concurrent proposers invalidate each other's ballots. Within a gateway, only the write whose *turn* it is sends
+//! messages for a row, so contention grows with the number of gateways and not with the number of clients.
 //!
-//! Nobody waits longer than [`TURN_WAIT`]: a turn is a matter of speed, not of correctness.
+//! Each write leaves what it learned about the row for those behind it. A *confirmed* state, which was committed or on
+//! which a condition definitely failed, was the row's value at some moment. If that moment came after a waiting write
+//! arrived, the waiting write can be linearized there, and fails without any message if its condition is false of that
+//! state. A state that was only read in a prepare cannot fail a condition; it only lets the next write skip its early
+//! prepare, which saves a round trip.
+//!
+//! Turns are an optimization and correctness does not depend on them. After [`TURN_WAIT`] a write proceeds without one.
 
 use crate::limits::TURN_WAIT;
 use hayloft_common::map::HashMap;
@@ -17,26 +21,26 @@ use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
 type RowKey = (Vec<u8>, Vec<u8>);
 
-/// What is known of a row.
+/// What an earlier write learned about a row.
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
-    /// Before the steps began by which it is known.
+    /// The event counter before the messages that revealed this state were sent.
     since: u64,
     /// The `ETag` of the live row, if there is one.
     pub(crate) etag: Option<String>,
-    /// It was what the row held, at some moment since.
+    /// Whether the state is confirmed: it was the row's value at some moment after `since`.
     stood: bool,
 }
 
-/// The rows that are being written conditionally, each with those who wait for it.
+/// The queues of the rows that have conditional writes in progress.
 #[derive(Default)]
 pub(crate) struct Turns {
     rows: Mutex<HashMap<RowKey, Arc<Queue<Option<Known>>>>>,
-    /// Counts events, to tell what came before what.
+    /// A logical clock that orders arrivals and observations.
     events: AtomicU64,
 }
 
-/// One who wants to write a row. To be dropped after its [`Acting`].
+/// One write's membership in a row's queue. It must be dropped after its [`Acting`], or the queue is not removed.
 pub(crate) struct Turn {
     turns: Arc<Turns>,
     key: RowKey,
@@ -44,11 +48,11 @@ pub(crate) struct Turn {
     came: u64,
 }
 
-/// The right to act on the row.
+/// The lock that a write holds during its turn. It guards what is known about the row.
 pub(crate) type Acting = OwnedMutexGuard<Option<Known>>;
 
 impl Turns {
-    /// Joins those who want to write a row.
+    /// Joins the queue of a row, without waiting.
     pub(crate) fn join(self: &Arc<Self>, read: &ReadRow) -> Turn {
         let key = (read.partition_key.clone(), read.sort_key.clone());
         let queue = self.rows.lock().entry(key.clone()).or_default().clone();
@@ -66,28 +70,28 @@ impl Turns {
 }
 
 impl Turn {
-    /// Waits for the turn; `None`: it took too long.
+    /// Waits for this write's turn. Returns `None` on timeout.
     pub(crate) async fn wait(&self) -> Option<Acting> {
         tokio::time::timeout(TURN_WAIT, self.queue.clone().lock_owned()).await.ok()
     }
 
-    /// The time now, as [`Turn::note`] wants it.
+    /// The current value of the logical clock, for the `since` argument of `note`.
     pub(crate) fn now(&self) -> u64 {
         self.turns.now()
     }
 
-    /// What the row held at some moment since this one came, if somebody got to know.
+    /// The row's state, if another write confirmed it after this one arrived.
     pub(crate) fn stood<'a>(&self, acting: Option<&'a Acting>) -> Option<&'a Known> {
         self.seen(acting).filter(|known| known.stood)
     }
 
-    /// What somebody has seen of the row since this one came.
+    /// The row's state, confirmed or not, if another write observed it after this one arrived.
     pub(crate) fn seen<'a>(&self, acting: Option<&'a Acting>) -> Option<&'a Known> {
         acting?.as_ref().filter(|known| known.since > self.came)
     }
 }
 
-/// Tells those who come next what is known by steps that began at `since`.
+/// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
 pub(crate) fn note(acting: Option<&mut Acting>, since: u64, etag: Option<&str>, stood: bool) {
     if let Some(acting) = acting {
         **acting = Some(Known { since, etag: etag.map(str::to_owned), stood });
@@ -98,7 +102,7 @@ impl Drop for Turn {
     fn drop(&mut self) {
         let mut rows = self.turns.rows.lock();
         drop(std::mem::take(&mut self.queue));
-        // Nobody is left but the map.
+        // Only the map still refers to the queue.
         if rows.get(&self.key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
             rows.remove(&self.key);
         }

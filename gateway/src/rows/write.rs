@@ -1,4 +1,4 @@
-//! Plain writes of rows by quorum.
+//! Plain writes: rows are sent to a write quorum without being read first.
 
 use super::Rows;
 use crate::error::DomainError;
@@ -15,15 +15,16 @@ use std::time::Duration;
 const CONTENTION: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 
 impl Rows {
-    /// Writes a row whose merge keeps all that both sides know. 1 R.
+    /// Writes a row that replicas merge with their own, so it cannot be outdated. One round trip.
     pub(crate) async fn write_merge<R: Row>(&self, row: &R) -> Result<(), DomainError> {
         let place = place_of(&row.partition_key());
         self.store.write_rows(place, WriteMode::Merge, vec![row_bytes(row)]).await?;
         Ok(())
     }
 
-    /// A client's write: `make` builds the rows for a stamp; again, above the newest stamp seen, while replicas
-    /// call it outdated. All rows are of one partition. 1 R when the clock is not behind.
+    /// Writes the rows that `make` builds for a stamp, all of one partition. While replicas refuse the write as
+    /// outdated, it is retried with a stamp above the newest that they report. One round trip, unless this gateway's
+    /// clock is behind.
     pub(crate) async fn write_put(
         &self,
         place: Hash,
@@ -55,7 +56,6 @@ pub(crate) struct PlainAttempts<'a> {
 }
 
 impl PlainAttempts<'_> {
-    /// The stamp for the next attempt.
     pub(crate) fn stamp(&self) -> Stamp {
         self.rows.clock.above(self.floor)
     }
@@ -64,8 +64,8 @@ impl PlainAttempts<'_> {
         self.refused > 0
     }
 
-    /// Notes a refusal and backs off; fails once the attempts are used up. The first refusal usually means only that the clock is behind,
-    /// so it costs no pause.
+    /// Records a refusal and backs off; fails once the attempts are used up. The first refusal usually means only that
+    /// the clock is behind, so it is retried without a pause.
     pub(crate) async fn retry_above(&mut self, newest: Stamp) -> Result<(), DomainError> {
         self.floor = self.floor.max(newest);
         if self.is_retry() {
