@@ -1,18 +1,23 @@
-//! Conditional writes over the storage nodes: drives [`Proposer`] over the network, as [`crate::fanout`] does with plain
-//! writes. And plain writes of rows that can be written conditionally: [`put()`].
+//! Runs conditional writes against the storage nodes. This module drives a [`Proposer`] over the network, as [`crate::fanout`] does for
+//! plain writes. Plain writes of rows that also support conditional writes go through [`put()`].
 //!
 //! ```text
 //! let mut operation = Operation::new(…);
-//! let mut found = operation.prepare().await?;              // 1 R; may run while the data is uploaded
+//! let mut found = operation.prepare().await?;               // one round trip; may overlap the upload of the data
 //! while found == Found::Row {
-//!     found = if holds(operation.row()) { operation.write(rows(operation.stamp())).await? }   // 1 R
-//!             else { operation.fail().await? };            // 0 R, or 1
+//!     found = if holds(operation.row()) {
+//!         operation.write(rows(operation.stamp())).await?   // one round trip
+//!     } else {
+//!         operation.fail().await?                           // one round trip at most
+//!     };
 //! }
 //! ```
 //!
-//! Both phases of a try are at one layout epoch, and counted by its sets; each set of a change of layout must give a
-//! quorum. When another proposer or a plain write came in between, the next try begins after a random pause; its row is
-//! to be judged again. Who stops in the middle leaves nothing that has to be cleaned up.
+//! Both phases of an attempt run at one layout epoch, and quorums are counted over that epoch's replica sets. During a layout change,
+//! every set must provide a quorum. If another proposer or a plain write intervenes, the next attempt starts after a random backoff, and
+//! the caller evaluates the condition again on the row that it finds. An operation can be dropped at any point without cleanup.
+//!
+//! For objects, the gateway runs this loop in `gateway/src/rows/conditional.rs`.
 
 mod along;
 mod put;
@@ -41,21 +46,21 @@ use hayloft_common::times::{CONDITIONAL_STEP, PROMISE_MAX_AGE};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Before a try after another proposer came in between: anything below.
+/// Backoff after a conflict with another writer. The pause is random, below a bound that grows with each conflict.
 const CONTENTION: BackOff = BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
-/// For telling nodes that promises are not needed.
+/// The timeout of a call that releases unused promises.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Why an operation got no answer.
+/// An operation failed without reaching a decision.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}{}", if *maybe_written { " (it may have been carried out)" } else { "" })]
 pub struct CasError {
     pub why: Why,
-    /// Some node may have taken the row: it may have been written, or may still come up. False: it never will.
+    /// If true, some node may hold the row, so the write may have taken effect or may do so later. If false, it never will.
     pub maybe_written: bool,
 }
 
-/// See [`CasError`].
+/// The cause of a [`CasError`].
 #[derive(Debug, thiserror::Error)]
 pub enum Why {
     #[error(transparent)]
@@ -66,37 +71,36 @@ pub enum Why {
     Row(String),
 }
 
-/// How far an operation is.
+/// The result of one step of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The condition is to be judged on [`Operation::row`].
+    /// The caller must evaluate the condition on [`Operation::row`].
     Row,
-    /// It is over.
+    /// The operation has ended.
     Over(End),
 }
 
-/// A plain write that replicas called outdated although some may have taken it: [`Operation::new`] finds out what became
-/// of it before it is done again.
+/// A plain write that was refused as outdated, but that some replicas may have stored. Passing it to [`Operation::new`] resolves its
+/// outcome before it is retried.
 #[derive(Clone, Debug)]
 pub struct Tried {
     pub stamp: Stamp,
-    /// For each row, who may have taken it.
+    /// For each row, the nodes that may have stored it.
     pub what: Vec<Try>,
-    /// What went along with the first row.
+    /// The rows that were written in one transaction with the first row.
     pub companions: Vec<RowBytes>,
 }
 
 impl Tried {
-    /// What has to be found out before an outdated write of `rows` is done again, `what` saying who may have taken each:
-    /// nothing if no node took a row that somebody could have built on.
+    /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
+    /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<Try>, rows: &[RowBytes]) -> Option<Self> {
         let taken = |(row, tried): (&RowBytes, &Try)| cas::governs(row.table) && !tried.is_nowhere();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(taken).then(|| Self { stamp, companions: companions(), what })
     }
 
-    /// The same for the row with this number, of several that were written together and each of which is then done by an
-    /// [`Operation`] of its own.
+    /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`].
     #[must_use]
     pub fn of_one_row(&self, n: usize) -> Self {
         let what = self.what.get(n).into_iter().cloned().collect();
@@ -104,28 +108,31 @@ impl Tried {
     }
 }
 
-/// One conditional write, with all its tries. See the module's head.
+/// One conditional write, across all its attempts.
 pub struct Operation {
     cluster: Arc<Cluster>,
     clock: HybridClock,
     read: ReadRow,
     wanted: Wanted,
     proposer: Proposer<Governed>,
-    /// Of this try.
+    /// The layout epoch of the current attempt.
     epoch: u64,
     nodes: Vec<NodeId>,
     prepared_at: Duration,
     prepared_ms: u64,
     along: Along,
     pauses: u32,
-    /// Tries that the layout ended.
+    /// The attempts in this step that ended in a layout change or without a quorum.
     rounds: usize,
+    /// The deadline of this step, after which a conflict is no longer retried.
     until: Duration,
 }
 
 impl Operation {
-    /// An operation on the row that `read` names. `wanted`: what the condition asks for, as far as replicas can tell; a
-    /// condition that fails then costs nobody else a try. `tried`: the outdated plain write that this carries on.
+    /// Creates an operation on the row that `read` names.
+    ///
+    /// `wanted` is the part of the condition that replicas can check locally, so that a failing condition does not invalidate other
+    /// proposers' ballots. `tried` is the outdated plain write that this operation continues, if any.
     pub fn new(
         cluster: &Arc<Cluster>,
         clock: &HybridClock,
@@ -150,12 +157,12 @@ impl Operation {
         }
     }
 
-    /// The row as a quorum holds it, tombstones included, once that was found.
+    /// The row as a quorum holds it, tombstones included. Valid once a prepare phase has completed.
     pub fn row(&self) -> Option<&Governed> {
         self.proposer.row()
     }
 
-    /// What the row to be written must be stamped with.
+    /// The ballot of the current attempt. The new row must carry it as its stamp.
     pub fn stamp(&self) -> Stamp {
         self.proposer.ballot()
     }
@@ -165,13 +172,13 @@ impl Operation {
         self.proposer.standing()
     }
 
-    /// Notes a stamp that the row to be written must exceed; before [`Operation::prepare`].
+    /// Requires the new row's stamp to exceed `floor`. Call this before [`Operation::prepare`].
     pub fn above(&mut self, floor: Stamp) {
         self.proposer.raise(floor);
     }
 
-    /// Says which call of a client this is: if that took effect before, this does nothing and ends as it did. Before
-    /// [`Operation::prepare`].
+    /// Sets the idempotency token. If a request with this token has already taken effect, the operation reports that success instead of
+    /// applying the write again. Call this before [`Operation::prepare`].
     pub fn mark(&mut self, mark: Mark) {
         self.proposer.mark(mark);
     }
@@ -181,26 +188,28 @@ impl Operation {
         self.proposer.may_repeat();
     }
 
-    /// Says how other rows of the same partition are to stand if the condition fails after all: a node may have taken what went along with
-    /// an earlier try. Instead of what was said before.
+    /// Sets the compensating rows to write if the condition fails after an attempt was sent, because a node may have stored that
+    /// attempt's companion rows. They must be in the same partition, and replace those of any previous call.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
         self.along.withdraw(rows);
     }
 
-    /// Whether some node may hold the row of an earlier try: then it may have begun to do away with what belongs to that one,
-    /// and the next must have a version id of its own.
+    /// Whether some node may hold the row of an earlier attempt. That node may have started to garbage collect the attempt's version, so
+    /// the next attempt needs a new version id.
     pub fn was_tried(&self) -> bool {
         self.proposer.was_tried()
     }
 
-    /// Finds out what is there. 1 R.
+    /// Runs the prepare phase, which reads the current row. One round trip.
     pub async fn prepare(&mut self) -> Result<Found, CasError> {
         self.begin();
         self.drive(Next::Again).await
     }
 
-    /// The condition holds: writes `rows` in one transaction, first the row itself, stamped with [`Operation::stamp`], then rows
-    /// of the same partition that are merged. 1 R. [`Found::Row`] if something came in between.
+    /// Commits `rows` in one transaction, after the caller has found that the condition holds. One round trip.
+    ///
+    /// The first row is the target and must be stamped with [`Operation::stamp`]. The others are companion rows in the same partition,
+    /// which replicas merge. Returns [`Found::Row`] if another write intervened.
     pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, CasError> {
         self.begin();
         let first = rows.first().map(|row| Governed::decode(row.table, &row.bytes));
@@ -224,7 +233,8 @@ impl Operation {
         self.drive(next).await
     }
 
-    /// The condition fails. 0 R if the row is known to stand on a quorum, else 1. [`Found::Row`] if something came in between.
+    /// Makes a failed condition final. This takes no message if the row is settled on a quorum, and otherwise one round trip to rewrite
+    /// it. Returns [`Found::Row`] if another write intervened.
     pub async fn fail(&mut self) -> Result<Found, CasError> {
         self.begin();
         let next = if self.is_stale() {
@@ -236,23 +246,25 @@ impl Operation {
         self.drive(next).await
     }
 
-    /// Whether what was promised is too old to be used. A machine that was suspended may see it by its wall clock only.
+    /// Whether the promises are too old to use. Both clocks are checked, because the monotonic one may stop while a machine is
+    /// suspended.
     fn is_stale(&self) -> bool {
         let env = self.cluster.env();
         let wall = Duration::from_millis(env.wall_millis().saturating_sub(self.prepared_ms));
         env.now().saturating_sub(self.prepared_at).max(wall) > PROMISE_MAX_AGE
     }
 
-    /// Writes the row that is there anew, whatever it is.
+    /// Rewrites the current row under the ballot, whatever it holds.
     async fn rewrite(&mut self) -> Result<Found, CasError> {
         self.begin();
         let next = self.proposer.rewrite();
         self.drive(next).await
     }
 
+    /// Starts a step: one call of `prepare`, `write`, `fail` or `rewrite`.
     fn begin(&mut self) {
         self.until = self.cluster.env().now() + CONDITIONAL_STEP;
-        // Pauses go on growing: each write that met others is a step of its own.
+        // `pauses` is not reset: every conflict leads to a new step, and the backoff must keep growing across them.
         self.rounds = 0;
     }
 
@@ -260,14 +272,14 @@ impl Operation {
         CasError { why: why.into(), maybe_written: self.proposer.was_tried() }
     }
 
-    /// Does what the proposer says until the caller is asked.
+    /// Follows the proposer's instructions until the operation ends or the caller must evaluate the condition.
     async fn drive(&mut self, mut next: Next) -> Result<Found, CasError> {
         loop {
             next = match next {
                 Next::Judge => return Ok(Found::Row),
                 Next::Over(end) => {
                     if matches!(end, End::Written(_)) {
-                        // Every one of them is below what is stored now.
+                        // The unused ballots are all below the stored row, so their promises need no release.
                         self.proposer.take_unused();
                     }
                     self.release();
@@ -288,13 +300,13 @@ impl Operation {
                     let rows = rows.ok_or_else(|| self.failed(Why::Row("there is none".into())))?;
                     self.accept(rows).await?
                 }
-                // The callers of this go on for as long as there are answers.
+                // `ask` and `accept` handle both cases themselves, for as long as replies arrive.
                 Next::Wait | Next::NoQuorum => return Err(self.failed(Why::Contended)),
             };
         }
     }
 
-    /// A random while, longer each time.
+    /// Backs off after a conflict, or fails if the step's deadline has passed.
     async fn pause(&mut self) -> Result<(), CasError> {
         let env = self.cluster.env();
         if env.now() >= self.until {
@@ -305,7 +317,7 @@ impl Operation {
         Ok(())
     }
 
-    /// First phase of a new try.
+    /// Starts a new attempt and runs its prepare phase.
     async fn ask(&mut self) -> Result<Next, CasError> {
         loop {
             let layout = self.cluster.layout();
@@ -321,7 +333,7 @@ impl Operation {
             let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
             let (mut moves, mut errors) = (Moves::default(), Vec::new());
             let mut along: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
-            // Others are waited for with patience only while all say yes.
+            // Slow nodes get the full timeout only as long as every reply is a promise.
             let (mut next, mut patient) = (Next::Wait, true);
             while next == Next::Wait {
                 let Some((node, result)) =
@@ -351,8 +363,8 @@ impl Operation {
         }
     }
 
-    /// If the row that was found may stand on few nodes, what was written along with it has to stand on a quorum before anything is judged
-    /// on it: else that would be judged on rows from before.
+    /// If the row that was found is not settled, writes its companion rows to a quorum before the condition is evaluated. Otherwise the
+    /// caller could read companion rows that are older than the row itself, and decide on them.
     async fn build_on(&mut self, told: Vec<(Stamp, Vec<RowBytes>)>, is_judged: bool) -> Result<(), CasError> {
         let Some(row) = self.proposer.row().filter(|_| !self.proposer.is_settled()) else {
             self.along.build_on_settled();
@@ -370,7 +382,7 @@ impl Operation {
         written.map(drop).map_err(|error| self.failed(error.without_replies()))
     }
 
-    /// Second phase.
+    /// Runs the accept phase.
     async fn accept(&mut self, rows: Vec<RowBytes>) -> Result<Next, CasError> {
         let ballot = self.proposer.ballot();
         let (base, lineage) = self.proposer.accept();
@@ -397,13 +409,13 @@ impl Operation {
         Ok(self.after(next, &moves, errors).await?.unwrap_or(Next::Again))
     }
 
-    /// Calls to all nodes, at this try's epoch.
+    /// Sends `message` to all replicas, at the epoch of the current attempt.
     fn calls<M: crate::message::Message>(&self, message: &Arc<M>) -> FuturesUnordered<Call<M::Reply>> {
         let call = |node: &NodeId| fanout::start(&self.cluster, self.epoch, *node, message, &Bytes::new());
         self.nodes.iter().map(call).collect()
     }
 
-    /// A node did not do what was asked.
+    /// Records that a call to `node` failed.
     async fn note(
         &mut self,
         node: NodeId,
@@ -415,14 +427,14 @@ impl Operation {
         errors.push((node, error));
         let next = self.proposer.fail(node);
         if moves.newer {
-            // What nodes answer from here on counts by other sets.
+            // The layout has changed, so further replies would be counted against the wrong replica sets.
             self.proposer.restart();
             return Next::Again;
         }
         next
     }
 
-    /// Nodes that did not answer soon enough, after others had refused, are not waited for.
+    /// Counts the nodes that have not replied as failed. After a refusal, they are given only a short time.
     fn silent(&mut self) -> Next {
         for node in self.nodes.clone() {
             let next = self.proposer.fail(node);
@@ -433,7 +445,7 @@ impl Operation {
         Next::NoQuorum
     }
 
-    /// How to go on after a phase; `None`: with a new try.
+    /// Handles a layout change or a missing quorum at the end of a phase. Returns `None` if a new attempt must start.
     async fn after(
         &mut self,
         next: Next,
@@ -458,8 +470,8 @@ impl Operation {
         Err(self.failed(FanoutError::NoQuorum { wanted: self.nodes.len() / 2 + 1, answered, errors }))
     }
 
-    /// Tells nodes of promises that will not be used, in the background. If that fails, they only are in the way of writers
-    /// whose clocks are behind.
+    /// Releases unused promises in the background. This is best effort: a leftover promise only forces writers whose clocks are behind
+    /// to retry.
     fn release(&mut self) {
         let ballots = self.proposer.take_unused();
         if ballots.is_empty() || self.nodes.is_empty() || tokio::runtime::Handle::try_current().is_err() {
@@ -501,7 +513,8 @@ pub struct Outcome {
     pub row: Option<Governed>,
 }
 
-/// A whole conditional write: `judge` on what is there, `make` the rows for a stamp (see [`Operation::write`]).
+/// Runs a complete conditional write. `judge` evaluates the condition on the current row, and `make` builds the new rows for a given
+/// stamp (see [`Operation::write`]).
 pub async fn compare_and_set(
     mut operation: Operation,
     judge: impl Fn(Option<&Governed>) -> Condition,
@@ -519,7 +532,8 @@ pub async fn compare_and_set(
     }
 }
 
-/// What is there, linearizably. 1 R and no write if it is known to stand on a quorum; else it is written there first.
+/// Reads a row linearizably. This takes one round trip and no write if the row is settled on a quorum. Otherwise the row is rewritten to
+/// a quorum first.
 pub async fn look(
     cluster: &Arc<Cluster>,
     clock: &HybridClock,
@@ -533,7 +547,7 @@ pub async fn look(
     Ok(operation.row().cloned())
 }
 
-/// Writes the row that is there anew, so that whatever was promised or half written below can be forgotten.
+/// Rewrites the current row under a new ballot. This supersedes all lower promises and partial writes, so replicas can discard them.
 pub async fn rewrite(cluster: &Arc<Cluster>, clock: &HybridClock, read: ReadRow) -> Result<(), CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Anything, None);
     let mut found = operation.prepare().await?;

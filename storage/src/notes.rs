@@ -1,16 +1,18 @@
-//! What is written to the metadata together with a block, so that one sync makes both durable.
+//! Write-ahead records (redo records) for metadata, stored next to blocks so that one sync makes both durable.
 //!
-//! A packed block takes a *note* along to its disk: the rows that go with it. The sync of the block makes the note durable too,
-//! so the metadata engine gets the rows at once but does not sync for them. A crash may take the last of them from the engine;
-//! then what the notes say is done again. That changes nothing where it is done already: rows merge, and one that was meant for
-//! another layout epoch is refused, as it was.
+//! A packed block is written together with a *note*: a redo record of the rows that belong to it. The block's sync also makes the note
+//! durable, so the metadata engine applies the rows immediately but does not sync its own journal for them. A crash may lose the latest
+//! of these rows from the engine, and the node then replays the notes at startup. Replay is idempotent: rows merge, and a write for
+//! another layout epoch is refused, as it was the first time.
 //!
-//! From where on notes count, a *mark* for each disk says, in the engine, as long as the disk takes notes:
-//! - The first note of a disk without a mark is no good. Its rows are synced, and with them the mark, which is the note's place.
-//! - Every few seconds the marks move up: to where the packed blocks ended before the puts that are now done were done. That
-//!   commit is synced, and so is all that the engine had before.
-//! - A disk that has taken no notes since then loses its mark. So an idle node writes nothing, and one that stopped in good order
-//!   has nothing to catch up on.
+//! While a disk receives notes, the engine stores a checkpoint for it, called its *mark*: the position at which replay starts.
+//! - A note on a disk without a checkpoint would never be replayed. The rows of the first such note are therefore synced in the engine,
+//!   together with a checkpoint at that note's position.
+//! - The checkpoints advance every few seconds (`workers/note_marks.rs`). The worker reads where each disk's packed blocks end, waits
+//!   for all puts that have started by then, and commits those positions. This commit is synced, which makes all earlier commits durable
+//!   too.
+//! - A disk that has received no note since the last advance loses its checkpoint. An idle node therefore writes nothing, and a node
+//!   that shut down cleanly has nothing to replay.
 
 use crate::blocks::{BlockStore, DiskId, Location, Noted};
 use crate::commit::Job;
@@ -26,11 +28,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
+/// The key prefix of the checkpoints.
 const MARK: &[u8] = b"notes:";
-/// Stands beside the mark of a disk that was not there at a start: since then the layout may have moved on without its notes.
+/// The key prefix of a flag for a checkpointed disk that was missing at a startup. The layout may have changed since then, without the
+/// disk's notes having been replayed.
 const LATE: &[u8] = b"late notes:";
 
-/// What a note says: the rows, and the layout epoch at which they were admitted.
+/// A redo record: the rows to write, and the layout epoch at which the write was admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
     pub epoch: u64,
@@ -41,25 +45,25 @@ impl Format for Note {
     const NAME: &'static str = "note to a block";
 }
 
-/// Whether a disk's notes count.
+/// The state of a disk's checkpoint. A put may rely on its note only if the state was `Open` before its block was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// Its first note is being committed, with a mark.
+    /// The rows of the disk's first note are being committed, together with a checkpoint.
     Opening,
-    /// They do. Whether there was one since the marks moved last.
+    /// The checkpoint is durable. `used` says whether a note was written since the checkpoints last advanced.
     Open { used: bool },
-    /// Not any more, or who opened it gave up: there may be a mark, which is to go.
+    /// The checkpoint is being removed, or the put that was creating it did not finish. Any stored checkpoint must be deleted.
     Closing,
 }
 
-/// Which disks' notes count, and who is writing some.
+/// Tracks the checkpoint state of each disk, and the puts in flight that may write notes.
 #[derive(Default)]
 pub struct Notes {
     disks: Mutex<BTreeMap<DiskId, Standing>>,
     round: Mutex<Round>,
 }
 
-/// Puts that began since the marks moved last: each holds a sender, so the channel closes when all are done.
+/// The puts that started since the checkpoints last advanced. Each holds a sender, so the channel closes when all have finished.
 struct Round {
     held: mpsc::Sender<()>,
     ended: mpsc::Receiver<()>,
@@ -72,17 +76,18 @@ impl Default for Round {
     }
 }
 
-/// A put that may write a note.
+/// A guard for a put that may write a note. While it exists, no checkpoint advances past that note.
 pub struct NoteTaking<'a> {
     notes: &'a Notes,
-    /// Disks whose notes counted before the block was written.
+    /// The disks that had a durable checkpoint before the block was written.
     open: Vec<DiskId>,
+    /// The disk whose checkpoint this put is creating, if any.
     opening: Option<DiskId>,
     _round: mpsc::Sender<()>,
 }
 
 impl Notes {
-    /// To be called before the block is written.
+    /// Registers a put. This must be called before the block is written.
     pub fn begin(&self) -> NoteTaking<'_> {
         let round = self.round.lock().held.clone();
         let disks = self.disks.lock();
@@ -93,7 +98,8 @@ impl Notes {
         NoteTaking { notes: self, open, opening: None, _round: round }
     }
 
-    /// Which marks are to be moved: up, or `away`. [`Notes::are_moved`] must follow.
+    /// Selects the checkpoints to advance and those to remove. With `away`, none is advanced and all open ones are removed. The caller
+    /// must report the result to [`Notes::are_moved`].
     pub(crate) fn marks_to_move(&self, away: bool) -> MarksToMove {
         let mut marks = MarksToMove::default();
         for (disk, standing) in self.disks.lock().iter_mut() {
@@ -112,7 +118,7 @@ impl Notes {
         marks
     }
 
-    /// Whether the marks were moved, durably.
+    /// Records whether the checkpoint update became durable. If it did not, the next update repeats it.
     pub(crate) fn are_moved(&self, marks: MarksToMove, moved: bool) {
         let mut disks = self.disks.lock();
         if moved {
@@ -124,14 +130,14 @@ impl Notes {
         }
     }
 
-    /// Waits until every put is done that has begun; false: some take longer than `patience`.
+    /// Waits for all puts that have started so far. Returns false if some are still running after the timeout `patience`.
     pub(crate) async fn wait_for_puts(&self, env: &Env, patience: Duration) -> bool {
         let Round { held, mut ended } = std::mem::take(&mut *self.round.lock());
         drop(held);
         if tokio::time::timeout(patience, ended.recv()).await.is_ok() {
             return true;
         }
-        // Who waits next must wait for these puts as well.
+        // Carry the unfinished puts over into the next round, so that the next checkpoint waits for them too.
         let held = self.round.lock().held.clone();
         env.spawn("slow puts", async move {
             ended.recv().await;
@@ -141,7 +147,7 @@ impl Notes {
     }
 }
 
-/// Disks whose marks are to be moved.
+/// The disks whose checkpoints are to be advanced (`up`) or removed (`away`).
 #[derive(Default)]
 pub(crate) struct MarksToMove {
     pub(crate) up: Vec<DiskId>,
@@ -149,7 +155,10 @@ pub(crate) struct MarksToMove {
 }
 
 impl NoteTaking<'_> {
-    /// How the job is to be committed whose rows stand in the note to the block at `location`.
+    /// Chooses how to commit `job`, whose rows are in the note of the block at `location`.
+    ///
+    /// If a checkpoint covers the note, the job needs no sync. Otherwise it is synced as usual, and also creates the disk's checkpoint
+    /// unless one is already being created or removed.
     pub fn job(&mut self, location: &Location, job: Job) -> Job {
         let mut disks = self.notes.disks.lock();
         if self.open.contains(&location.disk) {
@@ -168,7 +177,7 @@ impl NoteTaking<'_> {
         job.with_entries(mark)
     }
 
-    /// The job was carried out.
+    /// Reports that the job has committed. If it created a checkpoint, later puts may rely on that.
     pub fn committed(mut self) {
         if let Some(disk) = self.opening.take() {
             self.notes.disks.lock().insert(disk, Standing::Open { used: true });
@@ -192,19 +201,21 @@ pub(crate) fn set_mark(batch: &mut Batch, at: &Location) {
     batch.put(Space::Node, mark_key(at.disk), at.encode());
 }
 
-/// What the marks lead to when a node starts.
+/// The notes found after the checkpoints at startup.
 #[derive(Default)]
 pub struct Found {
     pub(crate) notes: Vec<Noted>,
-    /// The disks on which they lie.
+    /// The disks whose notes were read successfully.
     pub(crate) read: Vec<DiskId>,
-    /// Where notes begin on disks that are not there, if there are others who know more: `workers/late_disk.rs`.
+    /// The checkpoints of missing disks, if the cluster has other storage nodes. See `workers/late_disk.rs`.
     pub(crate) late: Vec<Location>,
 }
 
-/// Reads the notes that the engine may not have taken over before the last end, under `layout`. If there are others who know more,
-/// those on a disk that is not there may come late, and those that are of no use cast doubt on the metadata ([`doubt`]). Blocks its
-/// thread.
+/// Reads the notes that the engine may have lost when the node last stopped. Blocks the calling thread.
+///
+/// If `layout` has other storage nodes, the notes of a missing disk are left to be replayed when it appears. Notes that are unreadable
+/// or outdated mark the metadata as untrusted ([`doubt`]), so that it is refilled from those nodes. A single node has no other source,
+/// so it only logs an error and keeps the checkpoint.
 pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> Result<Found, MetaError> {
     let others = layout.storage_nodes().len() > 1;
     let mut marks = Vec::new();
@@ -257,13 +268,15 @@ pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> 
     Ok(found)
 }
 
-/// Whether notes that come late can't be carried out any more: the engine takes what was written under the present layout. (At the
-/// next start after they were written, those of an earlier epoch are in the engine, or were refused: learning a layout syncs it.)
+/// Whether the notes of a late disk can no longer be replayed, because the engine only takes writes of the current layout epoch.
+///
+/// Notes that are read at the first startup after they were written need no such check. Adopting a layout syncs the engine, so writes of
+/// earlier epochs are either durable there or were refused.
 pub(crate) fn are_outdated(notes: &[Noted], epoch: u64) -> bool {
     notes.iter().any(|noted| codec::decode::<Note>(&noted.note).is_ok_and(|note| note.epoch != epoch))
 }
 
-/// Lets go of the marks of disks: their notes are carried out, out of date, or given up.
+/// Durably deletes the checkpoints of `disks`, whose notes have been replayed, are outdated or have been abandoned.
 pub fn forget(engine: &dyn Engine, disks: impl IntoIterator<Item = DiskId>) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
@@ -274,7 +287,7 @@ pub fn forget(engine: &dyn Engine, disks: impl IntoIterator<Item = DiskId>) -> R
 }
 
 impl Found {
-    /// The metadata are of another day than the notes.
+    /// Discards the notes without replaying them. This is for metadata restored from a snapshot, which the notes do not continue.
     pub fn give_up(&mut self) {
         self.notes.clear();
     }

@@ -1,10 +1,11 @@
-//! What a replica remembers of one row besides the row itself: promises, and how rows followed one another.
+//! The Paxos acceptor: the promises and the lineage that a replica keeps for one row, in addition to the row itself.
 //!
 //! Invariants:
-//! - a promise is never lowered, except by its own proposer, who never used it and never will ([`Acceptor::release`]);
-//! - nothing below the promise is taken from a writer: neither another accept nor a plain write ([`Acceptor::admits`]).
-//!   Copies of rows from other replicas are taken whatever was promised: they acknowledge nothing;
-//! - it is forgotten only when what is stored of the row refuses all that the promise refuses ([`Acceptor::forget`]).
+//! - A promise is never lowered, unless its own proposer declares that it has not used the ballot and never will
+//!   ([`Acceptor::release`]).
+//! - No write below the promise is acknowledged, whether it is an accept or a plain write ([`Acceptor::admits`]). Copies from other
+//!   replicas (anti-entropy, read repair) are merged regardless of promises, because storing a copy acknowledges nothing.
+//! - The acceptor is deleted only when the stored row or floor refuses everything that the promise refuses ([`Acceptor::forget`]).
 
 use super::lineage::{Lineage, Step};
 use super::standing::Standing;
@@ -12,54 +13,56 @@ use crate::codec::Format;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// Promises that can be released one by one; older ones beyond that stay until something higher is stored.
+/// The most promises that remain individually releasable. Older ones become permanent, and apply until a higher write is stored.
 const MAX_OPEN: usize = 16;
 
-/// The answer to *prepare*. `settled`: the row was written here, by a plain write or an accept; it is not a copy. What a write
-/// quorum holds so stays until something is judged on it, or replaces it unconditionally.
+/// The reply to *prepare*.
+///
+/// `settled` means that this replica stored the row through a plain write or an accept rather than as a copy, or that it has no row. A
+/// row that is settled on a write quorum stays current until a conditional write builds on it or a plain write replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Prepared {
-    /// Nothing below the ballot is taken from now on.
+    /// The replica refuses all writes below the ballot from now on.
     Promised { settled: bool },
-    /// The row stored here fails the condition already, so nothing is promised.
+    /// The replica's row already fails the condition, so it made no promise.
     Declined { settled: bool },
-    /// Try again above this stamp. Nothing is changed.
+    /// The ballot is too low, and nothing changed. The proposer must retry above this stamp.
     Refused { above: Stamp },
 }
 
-/// The answer to *accept*.
+/// The reply to *accept*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AcceptReply {
     /// The row is stored.
     Accepted,
-    /// Nothing is changed; start over above this stamp.
+    /// Nothing changed. The proposer must prepare again above this stamp.
     Refused { above: Stamp },
 }
 
-/// Whether an acceptor that nobody needs any more can be removed.
+/// Whether the state of an idle acceptor can be deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forget {
-    /// What is stored says it all.
+    /// Yes: the stored row or floor already refuses everything that the promise does.
     Now,
-    /// There is no row: once the floor is this high.
+    /// Yes, once the floor has been raised to this stamp. There is no row.
     WithFloor(Stamp),
-    /// There is a row, and a promise above it: no, until something above the promise is stored.
+    /// No: the promise is above the stored row. It must be kept until a write at least as high is stored.
     Keep,
 }
 
-/// See the module's head.
+/// A replica's durable Paxos state for one row. The effective promise is the highest of `pinned` and `open`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Acceptor {
-    /// A promise that stays.
+    /// The highest promise that can no longer be released.
     pinned: Stamp,
-    /// Promises that may be released, all above `pinned`, ascending.
+    /// Promises that their proposers may still release, in ascending order and all above `pinned`.
     open: Vec<Stamp>,
     lineage: Lineage,
     #[serde(default, skip_serializing_if = "Along::is_empty")]
     along: Along,
 }
 
-/// Which rows were written along with the row accepted last.
+/// The companion rows of the last accepted row: the other rows that were written in its transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Along {
     stamp: Stamp,
@@ -77,30 +80,32 @@ impl Format for Acceptor {
 }
 
 impl Acceptor {
-    /// Nothing below is taken.
+    /// The effective promise. Writes below it are refused.
     pub fn promised(&self) -> Stamp {
         self.open.last().copied().unwrap_or(self.pinned)
     }
 
-    /// How rows accepted here followed one another.
     pub fn lineage(&self) -> &Lineage {
         &self.lineage
     }
 
-    /// Notes which rows, by their sort keys, were written along with the one accepted at `ballot`.
+    /// Records the sort keys of the companion rows of the row accepted at `ballot`.
     pub fn note_along(&mut self, ballot: Stamp, sort_keys: Vec<Vec<u8>>) {
         let sort_keys: Vec<_> = sort_keys.into_iter().map(serde_bytes::ByteBuf::from).collect();
         let stamp = if sort_keys.is_empty() { Stamp::ZERO } else { ballot };
         self.along = Along { stamp, sort_keys };
     }
 
-    /// The sort keys of the rows that were written along with this one, if it was accepted here.
+    /// The sort keys of the companions of the row stamped `row`. Empty unless that row was the last one accepted here.
     pub fn along(&self, row: Stamp) -> impl Iterator<Item = &[u8]> {
         let is_it = self.along.stamp == row;
         self.along.sort_keys.iter().filter(move |_| is_it).map(|key| &key[..])
     }
 
-    /// First phase. Asked twice, it is promised twice. `direct`: the row is not a copy. `fails`: the condition fails on it.
+    /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
+    ///
+    /// `standing` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `fails` says that it
+    /// fails the proposer's condition.
     pub fn prepare(&mut self, ballot: Stamp, standing: Standing, direct: bool, fails: bool) -> Prepared {
         let settled = direct || matches!(standing, Standing::Absent { .. });
         if fails {
@@ -119,8 +124,8 @@ impl Acceptor {
         Prepared::Promised { settled }
     }
 
-    /// Second phase: whether the row stamped `ballot`, judged on `base`, may be stored in place of what is stored.
-    /// `lineage`: all that the promises told of it.
+    /// Handles *accept* (phase 2): decides whether the row stamped `ballot`, whose condition was evaluated on `base`, may replace the
+    /// stored state `standing`. `lineage` is the merged lineage that the proposer collected in phase 1.
     pub fn accept(
         &mut self,
         ballot: Stamp,
@@ -130,10 +135,10 @@ impl Acceptor {
     ) -> AcceptReply {
         let above = standing.stamp().max(self.promised());
         let outdated = match standing {
-            // The very row, stored before (a message that came twice, or a copy).
+            // This same row is already stored, from a duplicate message or as a copy.
             Standing::Row(stamp) if stamp == ballot => false,
-            // It came after the promise, so it is a copy of something that was not acknowledged. But who copied it may have
-            // shown it to a reader (monotonic reads).
+            // A row above the base that arrived after the promise is a copy of an unacknowledged write. It must not be overwritten all
+            // the same, because a monotonic read may have returned it to a client.
             Standing::Row(stamp) => stamp > ballot || stamp > base.stamp(),
             Standing::Absent { floor } => floor >= ballot,
         };
@@ -147,20 +152,21 @@ impl Acceptor {
         AcceptReply::Accepted
     }
 
-    /// A proposer never sent *accept* with these ballots, and never will. True if something is changed.
+    /// Drops the promises for `ballots`. Their proposer guarantees that it has never sent *accept* with them and never will. Returns
+    /// whether anything changed.
     pub fn release(&mut self, ballots: &[Stamp]) -> bool {
         let before = self.open.len();
         self.open.retain(|open| !ballots.contains(open));
         self.open.len() != before
     }
 
-    /// Whether a plain write may be acknowledged here, as far as promises go. If not: above what it would be.
+    /// Checks a plain write against the promise. The error is the stamp that a retry must exceed.
     pub fn admits(&self, stamp: Stamp) -> Result<(), Stamp> {
         if self.promised() > stamp { Err(self.promised()) } else { Ok(()) }
     }
 
-    /// Takes in what another replica promised: from then on this one keeps that promise too. For a replica that is new,
-    /// or has lost its own. True if something is changed.
+    /// Takes over another replica's promise and lineage, on a replica that is new or has lost its metadata. The adopted promise cannot
+    /// be released. Returns whether anything changed.
     pub fn adopt(&mut self, other: &Self) -> bool {
         let before = self.clone();
         self.pinned = self.pinned.max(other.promised());
@@ -170,7 +176,8 @@ impl Acceptor {
         *self != before
     }
 
-    /// What it takes to remove this, if nobody needs the lineage any more (no write older than an hour goes on).
+    /// Whether this acceptor can be deleted. The caller must ensure that the lineage is no longer needed, which is the case after an
+    /// hour without change because no write keeps retrying for that long.
     pub fn forget(&self, standing: Standing) -> Forget {
         if standing.stamp() >= self.promised() {
             return Forget::Now;

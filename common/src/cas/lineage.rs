@@ -1,26 +1,27 @@
-//! How conditionally written rows followed one another: so that who starts over learns what became of earlier tries.
+//! The recent history of a row's conditional writes, from which a retrying proposer learns the outcome of its earlier attempts.
 //!
-//! An accept that was refused by some replicas may stand on others, and another proposer may have built on it before it
-//! was overwritten. Saying "failed", or doing it again, would then be wrong. Each replica therefore remembers, for the
-//! last accepted rows, on what they were judged. Plain writes leave no trace here: they are judged on nothing.
+//! An accept that missed its quorum may still be stored on some replicas, and another proposer may have built on that row before it was
+//! overwritten. The write has then taken effect, so it must be neither reported as failed nor applied again. To detect this, each
+//! replica records the *base* of every recently accepted row: the state on which its condition was evaluated. Plain writes have no base
+//! and are not recorded.
 
 use super::is_ballot;
 use super::standing::Standing;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// Steps that are remembered of a row, some 40 bytes each: as many as others take on one row in a local network while one
-/// proposer pauses. Most rows have one.
+/// The most steps kept per row, at about 40 bytes each. This covers the writes that other proposers can make to one row on a local
+/// network during one proposer's backoff. Most rows have a single step.
 pub const MAX_STEPS: usize = 128;
 
-/// A row was accepted with this stamp, judged on what was there before.
+/// Records that a row was accepted with `stamp`, and that its condition was evaluated on `base`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Step {
     pub stamp: Stamp,
     pub base: Standing,
 }
 
-/// The last steps.
+/// The most recent steps of one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     /// Ascending by stamp, all above `cut`.
@@ -29,30 +30,31 @@ pub struct Lineage {
     cut: Stamp,
 }
 
-/// What became of a try.
+/// The outcome of an unacknowledged attempt, as far as the lineage shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// Nothing was, or will be, built on it, nor told of it: it may be done again, or given up.
+    /// No write has built or will build on the attempt, and no answer to a client depended on it. It is safe to retry or abort.
     Without,
-    /// As `Without`, if it never stood on a quorum; else somebody may have been told of it.
+    /// No recorded write built on the attempt, but a plain write hides whether it was ever current. This equals `Without` if the attempt
+    /// cannot have reached a quorum. Otherwise another client's answer may have depended on it.
     Unseen,
-    /// It is what is there, or something was built on it.
+    /// The attempt's row is the current one, or a later write built on it.
     TookEffect,
-    /// Too much has happened since.
+    /// The history between the attempt and the current state is incomplete or ambiguous.
     Unknown,
 }
 
 impl Lineage {
-    /// Adds a step, and drops those that it shows to have led nowhere.
+    /// Adds a step, and drops the steps that it proves to be dead ends.
     pub fn push(&mut self, step: Step) {
         self.merge(&Self { steps: vec![step], cut: Stamp::ZERO });
-        // Nothing between a row and what it was judged on was ever acknowledged, and the walk of `fate` skips it.
+        // No write between a row and its base was ever acknowledged, and `fate` skips that range.
         if let Standing::Row(base) = step.base {
             self.steps.retain(|other| other.stamp <= base || other.stamp >= step.stamp);
         }
     }
 
-    /// Takes in all that `other` knows.
+    /// Adds the steps of `other`, then drops the oldest steps beyond the limit.
     pub fn merge(&mut self, other: &Self) {
         self.cut = self.cut.max(other.cut);
         for step in &other.steps {
@@ -68,19 +70,20 @@ impl Lineage {
         self.steps.retain(|step| step.stamp > cut);
     }
 
-    /// What was accepted, the oldest first.
+    /// The stamps of the accepted rows, oldest first.
     pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
         self.steps.iter().map(|step| step.stamp)
     }
 
-    /// The highest step up to `stamp`.
+    /// The latest step at or below `stamp`.
     fn up_to(&self, stamp: Stamp) -> Option<&Step> {
         self.steps.iter().rev().find(|step| step.stamp <= stamp)
     }
 
-    /// What became of a write stamped `tried`, which was not acknowledged, if a write quorum of each set holds `now` together, with
-    /// this lineage, and has promised to take nothing that is under way. Only final once `now` (or what follows from
-    /// it) stands on a write quorum.
+    /// Determines the outcome of the unacknowledged write stamped `tried`.
+    ///
+    /// `now` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
+    /// still in flight. The result is final only once `now`, or a row built on it, is stored on a write quorum.
     pub fn fate(&self, tried: Stamp, now: Standing) -> Fate {
         if now == Standing::Row(tried) {
             return Fate::TookEffect;
@@ -88,22 +91,23 @@ impl Lineage {
         if now.stamp() < tried {
             return Fate::Without;
         }
-        // Follows what is there back to what it was built on, down to where the try would have its place.
+        // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
         let (mut top, mut is_row) = (now.stamp(), matches!(now, Standing::Row(_)));
         let mut hidden = false;
         while top > tried {
             let step = self.up_to(top);
-            // Below a plain write there may be steps that led nowhere: accepted by few, and overwritten unseen.
+            // Past a plain write the chain is broken. The next lower step may be a dead end: accepted by a minority and overwritten
+            // before anyone read it. Finding the attempt from there proves nothing.
             hidden |= !(is_row && is_ballot(top));
             if is_row && is_ballot(top) && step.is_none_or(|step| step.stamp != top) {
-                // A conditional write of which only the row came here.
+                // This conditional write arrived as a copy of its row, without its step, so its base is unknown.
                 return Fate::Unknown;
             }
             let Some(step) = step.filter(|step| step.stamp > tried) else {
                 return if self.cut > tried { Fate::Unknown } else { Fate::Unseen };
             };
             if step.base.stamp() >= step.stamp {
-                // No acceptor takes such a step.
+                // No acceptor records such a step, and following it might never terminate.
                 return Fate::Unknown;
             }
             (top, is_row) = match step.base {

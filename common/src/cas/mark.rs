@@ -1,34 +1,36 @@
-//! One call of a client, however often it is sent: recognised by the ballots of its tries.
+//! Idempotency tokens: recognize a client's retried request by the ballots of its attempts.
 //!
-//! A client that got no answer sends its call again. If the first try took effect, the condition fails on what that one
-//! left, and the client would believe that somebody else was faster. So the ballots of one call have the same mark in their
-//! writer number. It stands in the row, and in the lineage when others have built on it: no record of calls is needed.
+//! A client that gets no response sends its request again. If the first one took effect, the retry's condition would fail on the
+//! client's own write, and the client would conclude that it lost a race. To prevent this, all ballots of a request carry the same token
+//! in their writer number. The token is thereby stored in the row's stamp, and in the lineage once other writes build on the row, so no
+//! separate table of requests is needed.
 
 use super::is_ballot;
 use crate::hash::Hash;
 use crate::stamp::Stamp;
 
-/// The bits of a writer number that a mark takes. What is left keeps two tries at the same microsecond apart.
+/// The bits of a writer number that hold the token. The low 16 bits distinguish attempts made in the same microsecond.
 const MARKED: u64 = !0xffff;
 
-/// See the module's head.
+/// The idempotency token of one client request: 48 bits of a hash of its identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Mark(u64);
 
 impl Mark {
-    /// `call`: what tells the call from all others.
+    /// Derives the token from `call`, which must be unique to the request and the same in each of its retries.
     pub fn of(call: &[u8]) -> Self {
         let mut number = [0; 8];
         number.copy_from_slice(&Hash::of(call).0[..8]);
         Self(u64::from_le_bytes(number) & MARKED)
     }
 
-    /// A ballot that has the mark.
+    /// Embeds the token in `ballot`.
     #[must_use]
     pub fn on(self, ballot: Stamp) -> Stamp {
         Stamp { writer: self.0 | (ballot.writer & !MARKED), ..ballot }
     }
 
+    /// Whether `stamp` is a ballot that carries this token.
     pub fn is_on(self, stamp: Stamp) -> bool {
         is_ballot(stamp) && stamp.writer & MARKED == self.0
     }

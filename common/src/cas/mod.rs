@@ -1,15 +1,17 @@
-//! Conditional writes without a leader: a consensus register for each row, on the replicas and quorums of all other
-//! writes. Pure: no I/O, no clock; whoever keeps an [`Acceptor`] makes it durable before answering.
+//! Leaderless conditional writes (compare-and-set). Each row is a Paxos register on the same replicas and quorums as plain writes.
+//!
+//! This module holds the rules only and does no I/O and reads no clock. The caller must make an [`Acceptor`] durable before it replies.
 //!
 //! ```text
-//! prepare(b) to all ─► a write quorum of each set promises, and answers with its rows: merged, they are e
-//!   what became of my earlier tries? ─► the condition is judged on e
-//!     holds:  accept(b, my row stamped b)   ─► a write quorum of each set accepts: done
-//!     fails:  e surely stands on a quorum   ─► failed;  else accept(b, e stamped b) first
+//! prepare(b) to all replicas ─► a write quorum of each replica set promises b and returns its rows; their merge is e
+//!   resolve earlier attempts ─► evaluate the condition on e
+//!     holds:  accept(b, new row stamped b)    ─► a write quorum of each set accepts: committed
+//!     fails:  e is settled on a write quorum  ─► report the failure; otherwise accept(b, e stamped b) first
 //! ```
 //!
-//! The ballot is the row's own stamp, so merge order and ballot order are one. What is guaranteed, what plain writes
-//! have to do for it ([`Acceptor::admits`]), and why: `common/docs/conditional-writes.md`.
+//! An *attempt* is one pass through these phases, with one ballot. The ballot is also the stamp of the row that the attempt writes, so
+//! last-writer-wins merging and Paxos order rows identically. A *plain write* has no condition and no prepare phase, but must respect
+//! promises ([`Acceptor::admits`]). The guarantees and their proof are in `common/docs/conditional-writes.md`.
 
 mod acceptor;
 mod lineage;
@@ -28,18 +30,20 @@ pub use standing::Standing;
 use crate::schema::TableId;
 use crate::stamp::Stamp;
 
-/// Whether rows of a table can be written conditionally; plain writes of such rows are checked against promises.
+/// Whether rows of this table can be written conditionally. If so, plain writes to them are checked against promises.
 pub fn governs(table: TableId) -> bool {
     matches!(table, TableId::Object | TableId::Alias)
 }
 
-/// The ballot made of a clock's stamp: one that says of the row which carries it that it was written conditionally.
+/// Turns a clock stamp into a ballot by making its writer number odd, so that a row's stamp shows that it was written conditionally.
 pub fn ballot(stamp: Stamp) -> Stamp {
     Stamp { writer: stamp.writer | 1, ..stamp }
 }
 
-/// Whether a row with this stamp was written conditionally ([`ballot`]); plain writes have even writers. A wrong yes
-/// (rows of releases that drew any number) can only make the outcome of a try unknown.
+/// Whether a row with this stamp was written conditionally ([`ballot`]). Plain writes have even writer numbers.
+///
+/// A release without conditional writes may have stored any writer number. Such a false positive is safe: at worst, it makes the outcome
+/// of an attempt unknown.
 pub fn is_ballot(stamp: Stamp) -> bool {
     stamp.writer & 1 == 1
 }

@@ -1,11 +1,11 @@
-//! The proposing side: what to send next, given the answers so far. Pure; the caller sends, waits, draws random numbers
-//! and backs off.
+//! The Paxos proposer, as a pure state machine: given the replies so far, it says what to do next. The caller sends the messages, waits,
+//! draws random numbers and backs off.
 //!
-//! One [`Proposer`] is one operation with all its tries. A try that was refused is over: the next one has a higher ballot.
-//! Before the condition is judged again it is found out what became of the earlier ones ([`Lineage::fate`]); an operation
-//! that took effect is never reported as failed, nor done twice. What cannot be found out is said to be unknown.
+//! One [`Proposer`] runs one operation through all its attempts. A refused attempt is never resumed; the next one has a higher ballot.
+//! Before the condition is evaluated again, the proposer resolves its earlier attempts ([`Lineage::fate`]), so that an operation that
+//! took effect is neither reported as failed nor applied twice. If they cannot be resolved, it reports an unknown outcome.
 //!
-//! It relies on a call reaching a node at most once: who has refused a row will not take it later.
+//! The proposer relies on at-most-once delivery: a node that has refused a row will not accept it later from a duplicate message.
 
 use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{Fate, Lineage};
@@ -15,14 +15,14 @@ use crate::id::NodeId;
 use crate::layout::{ConsistencyMode, QuorumState, Tracker, write_quorum};
 use crate::stamp::Stamp;
 
-/// A row as the replicas hold it.
+/// A replicated row, ordered by its stamp.
 pub trait Stamped {
     fn stamp(&self) -> Stamp;
-    /// Becomes the merge of both.
+    /// Merges `other` into this row.
     fn absorb(&mut self, other: Self);
 }
 
-/// What the condition says of the merged row.
+/// The result of evaluating the condition on the merged row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     Holds,
@@ -32,108 +32,109 @@ pub enum Condition {
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The row was written, by the try with this stamp. Something newer may be there by now.
+    /// The attempt with this stamp took effect. A newer write may have replaced its row since.
     Written(Stamp),
-    /// The condition failed on [`Proposer::row`]; nothing was written, nor will be.
+    /// The condition failed on [`Proposer::row`]. No attempt took effect, and none ever will.
     Failed,
-    /// It may have been written, or not.
+    /// An attempt may or may not have taken effect.
     Unknown,
 }
 
-/// What the driver does next.
+/// What the caller must do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Wait for more answers; a node that does not answer is reported with [`Proposer::fail`].
+    /// Wait for more replies. Report a node that does not reply with [`Proposer::fail`].
     Wait,
-    /// Judge the condition on [`Proposer::row`], and say so with [`Proposer::judged`]. There is time: it may wait until the
-    /// new row is ready.
+    /// Evaluate the condition on [`Proposer::row`] and pass the result to [`Proposer::judged`]. The caller may delay this until the new
+    /// row is ready.
     Judge,
     /// Send *accept* ([`Proposer::accept`]) to all nodes.
     Accept(Accept),
-    /// [`Proposer::start`] again above [`Proposer::above`], at once.
+    /// Call [`Proposer::start`] immediately, with a ballot above [`Proposer::above`].
     Again,
-    /// Wait a random while, then [`Proposer::start`] again above [`Proposer::above`].
+    /// Back off for a random time, then call [`Proposer::start`] with a ballot above [`Proposer::above`].
     Restart,
-    /// Too few nodes answer.
+    /// Too few nodes replied to form a quorum.
     NoQuorum,
-    /// It is over.
+    /// The operation has ended.
     Over(End),
 }
 
-/// Which row *accept* is to carry.
+/// Which row the *accept* message must carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Accept {
-    /// The new one, stamped with the ballot.
+    /// The new row, stamped with the ballot.
     New,
-    /// [`Proposer::row`], stamped with the ballot: the condition failed on it, so it has to stay.
+    /// [`Proposer::row`], restamped with the ballot. The condition failed on this row, so it must be on a quorum before the failure is
+    /// reported.
     Same,
-    /// As `Same`: the earlier try with this stamp took effect. What belongs to its transaction goes along.
+    /// As `Same`, but the earlier attempt with this stamp took effect. That attempt's companion rows are sent too.
     Earlier(Stamp),
 }
 
-/// A node's answer to *prepare*.
+/// A node's reply to *prepare*.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Answer<V> {
     pub reply: Prepared,
     pub row: Option<V>,
-    /// Without a row: tombstones up to this stamp may have been collected.
+    /// If there is no row: tombstones up to this stamp may have been garbage collected.
     pub floor: Stamp,
     pub lineage: Lineage,
 }
 
-/// Where data is written: the sets of nodes that each must give a write quorum.
+/// The replica sets of a row: one, or two during a layout change. Each phase needs a write quorum in every set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sets {
     pub sets: Vec<Vec<NodeId>>,
-    /// The layout's version: while it is the same, or one more, all sets that were in force are known.
+    /// The layout version. If the versions of two attempts differ by at most one, no other replica set was in force between them.
     pub version: u64,
 }
 
 impl Sets {
-    /// Any two quorums of a set share a node, whatever is configured for plain writes.
+    /// Always counts majorities, whatever consistency mode plain writes use, because any two quorums of a set must intersect.
     fn tracker(&self) -> Tracker {
         Tracker::new(&self.sets, |size| write_quorum(ConsistencyMode::Consistent, size))
     }
 }
 
-/// A row that was sent to be written and not acknowledged.
+/// An attempt whose row was sent but not acknowledged by a quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Try {
     stamp: Stamp,
     sets: Sets,
-    /// Nodes that did not say that they refused it.
+    /// The nodes that may hold the row: every recipient that has not explicitly refused it.
     maybe: Vec<NodeId>,
 }
 
 impl Try {
-    /// A row stamped `stamp` is sent to all nodes of `sets`.
+    /// Records that a row stamped `stamp` is being sent to all nodes of `sets`.
     pub fn new(stamp: Stamp, sets: Sets) -> Self {
         let maybe = Tracker::new(&sets.sets, |_| 1).nodes().collect();
         Self { stamp, sets, maybe }
     }
 
-    /// It was sent to more nodes.
+    /// Records that the row was also sent to `nodes`.
     pub fn sent(&mut self, nodes: &[NodeId]) {
         let new: Vec<NodeId> = nodes.iter().filter(|node| !self.maybe.contains(node)).copied().collect();
         self.maybe.extend(new);
     }
 
-    /// Whether the node may hold it.
     pub fn may_be_at(&self, node: NodeId) -> bool {
         self.maybe.contains(&node)
     }
 
-    /// A node refused it, and was not sent it in any other way.
+    /// Records a refusal. The caller must know that no other message delivered the row to this node.
     pub fn refused(&mut self, node: NodeId) {
         self.maybe.retain(|maybe| *maybe != node);
     }
 
-    /// Whether every node refused it.
+    /// Whether every recipient refused the row.
     pub fn is_nowhere(&self) -> bool {
         self.maybe.is_empty()
     }
 
-    /// Whether it can have been written on a write quorum, at the sets of then, of `now`, or in between.
+    /// Whether the row may have reached a write quorum: of the sets at the time of the attempt, of the sets `now`, or of unknown sets in
+    /// between.
     fn may_have_stood(&self, now: &Sets) -> bool {
         let may = |sets: &Sets| {
             let mut tracker = sets.tracker();
@@ -155,28 +156,29 @@ enum Stage {
     Over,
 }
 
-/// See the module's head.
+/// The state of one conditional write across all its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
+    /// Attempts whose row some node may hold.
     tried: Vec<Try>,
-    /// Of the client's call, which may have been carried out by somebody else.
+    /// The idempotency token of the client's request, which another proposer may already have executed.
     mark: Option<Mark>,
-    /// The condition failed the last time, on a row that has to be written anew.
+    /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
     keeps: bool,
     /// See [`Proposer::may_repeat`].
     repeats: bool,
-    /// Ballots that may be promised and were never used.
+    /// Ballots that replicas may have promised, but under which nothing was written.
     unused: Vec<Stamp>,
     above: Stamp,
     ballot: Stamp,
-    /// Whether nodes may decline; once they did without a clear result, they may not.
+    /// Whether nodes may decline to promise. Cleared once declining has been inconclusive, or a new row has been sent.
     may_decline: bool,
     stage: Stage,
     sets: Sets,
-    /// Who did what is asked in this stage.
+    /// Counts the nodes that promised or accepted in the current phase.
     tracker: Tracker,
     refused: Vec<NodeId>,
-    /// What each node holds, and whether it is settled there.
+    /// Each node's state of the row, and whether the row is settled on that node.
     held: Vec<(NodeId, Standing, bool)>,
     row: Option<V>,
     standing: Standing,
@@ -186,7 +188,7 @@ pub struct Proposer<V> {
 const NOTHING: Standing = Standing::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
-    /// An operation. `tried`: as what it was sent before as a plain write, and some node may hold.
+    /// Creates a proposer. `tried` is the refused plain write that this operation continues, which some node may hold.
     pub fn new(tried: Option<Try>) -> Self {
         let tried: Vec<Try> = tried.into_iter().filter(|tried| !tried.is_nowhere()).collect();
         let sets = Sets { sets: Vec::new(), version: 0 };
@@ -210,31 +212,34 @@ impl<V: Stamped> Proposer<V> {
         }
     }
 
-    /// Says which call this is.
+    /// Sets the idempotency token of the client's request.
     pub fn mark(&mut self, mark: Mark) {
         self.mark = Some(mark);
     }
 
-    /// Says that it may be done twice: if nobody can tell what became of a try, it goes on as if that had come to nothing.
+    /// Allows the operation to be applied twice. If an earlier attempt cannot be resolved, the proposer then continues as if that
+    /// attempt had no effect, instead of reporting an unknown outcome.
     pub fn may_repeat(&mut self) {
         self.repeats = true;
     }
 
-    /// `ballot` as the next try must begin with it. The call's mark says "this is what I wrote", so it may not stand on a row
-    /// that is written anew because the condition failed on it.
+    /// Returns `ballot` in the form that the next attempt must use: normally with the idempotency token embedded.
+    ///
+    /// A token in a row's stamp means that this request took effect. It is therefore left out when the attempt only rewrites a row on
+    /// which the condition failed.
     pub fn marked(&self, ballot: Stamp) -> Stamp {
         self.mark.filter(|_| !self.keeps).map_or(ballot, |mark| mark.on(ballot))
     }
 
-    /// Begins anew with a ballot that fits what is to be written.
+    /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps` the existing row.
     fn again(&mut self, keeps: bool) -> Next {
         self.keeps = keeps;
         self.stage = Stage::Idle;
         Next::Again
     }
 
-    /// Begins a try: *prepare* is to be sent to all nodes of `sets`. `ballot` must be above [`Proposer::above`], and one that
-    /// nobody else has.
+    /// Begins an attempt. The caller must then send *prepare* to all nodes of `sets`. `ballot` must exceed [`Proposer::above`] and be
+    /// unique among all proposers.
     pub fn start(&mut self, ballot: Stamp, sets: Sets) {
         debug_assert!(ballot > self.above);
         self.ballot = ballot;
@@ -248,49 +253,51 @@ impl<V: Stamped> Proposer<V> {
         self.stage = Stage::Preparing;
     }
 
-    /// The ballot of this try, and the stamp of the row that it writes.
+    /// The ballot of the current attempt, which is also the stamp of the row that it writes.
     pub fn ballot(&self) -> Stamp {
         self.ballot
     }
 
-    /// What is known to a quorum of the row, or of one that was collected: all versions there ever were are below.
+    /// The row's stamp according to the quorum, or the floor if there is no row. No version that the row has ever had is above it.
     pub fn standing(&self) -> Stamp {
         self.standing.stamp()
     }
 
-    /// The next ballot must be above this.
+    /// The stamp that the next ballot must exceed.
     pub fn above(&self) -> Stamp {
         self.above
     }
 
-    /// Notes a stamp that the next ballot must exceed.
+    /// Requires the next ballot to exceed `above` as well.
     pub fn raise(&mut self, above: Stamp) {
         self.above = self.above.max(above);
     }
 
-    /// Whether *prepare* may be declined by nodes whose row fails the condition.
+    /// Whether a node whose row fails the condition may reply to *prepare* without promising.
     pub fn may_decline(&self) -> bool {
         self.may_decline
     }
 
-    /// The row as the nodes that answered know it; `None` if there is none.
+    /// The merge of the rows that the nodes returned, or `None` if none of them has the row.
     pub fn row(&self) -> Option<&V> {
         self.row.as_ref()
     }
 
-    /// What *accept* says the row was judged on, and how that came to be.
+    /// The base and the lineage to send with *accept*.
     pub fn accept(&self) -> (Standing, &Lineage) {
         (self.standing, &self.lineage)
     }
 
-    /// Whether some replica may hold a row of an earlier try: then a new try must not share with it what replicas do away
-    /// with when a row is replaced.
+    /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
+    /// replicas clean up when a row is replaced, such as its version id.
     pub fn was_tried(&self) -> bool {
         !self.tried.is_empty()
     }
 
-    /// Ballots that replicas may have promised and that are of no use: to be released when the operation is over, unless
-    /// its last *accept* was taken (then they don't matter). This try ends with it, unless its ballot is in use.
+    /// Takes the ballots that may have been promised but were never used. The caller should release them when the operation ends; after
+    /// a successful *accept* they no longer matter.
+    ///
+    /// This abandons the current attempt unless it has reached the accept phase, because a released ballot must never be used.
     pub fn take_unused(&mut self) -> Vec<Stamp> {
         if !matches!(self.stage, Stage::Accepting(_) | Stage::Over) {
             self.stage = Stage::Idle;
@@ -298,7 +305,7 @@ impl<V: Stamped> Proposer<V> {
         std::mem::take(&mut self.unused)
     }
 
-    /// Takes the answer of `node` to the *prepare* that carried `ballot`.
+    /// Handles the reply of `node` to the *prepare* that carried `ballot`.
     pub fn on_prepare(&mut self, node: NodeId, ballot: Stamp, answer: Answer<V>) -> Next {
         if ballot != self.ballot || self.stage != Stage::Preparing {
             return Next::Wait;
@@ -329,7 +336,7 @@ impl<V: Stamped> Proposer<V> {
         self.prepared()
     }
 
-    /// Whether enough is known to go on.
+    /// Decides whether the replies so far complete the prepare phase.
     fn prepared(&mut self) -> Next {
         match self.tracker.state() {
             QuorumState::Reached => self.promised(),
@@ -354,22 +361,23 @@ impl<V: Stamped> Proposer<V> {
         }
     }
 
-    /// Whether every node has answered, or failed.
+    /// Whether every node has replied or failed.
     fn is_complete(&self) -> bool {
         let answered = self.tracker.done().count() + self.tracker.failed().count();
         answered == self.tracker.nodes().count()
     }
 
+    /// Whether some node returned its state without promising.
     fn declined(&self) -> bool {
         self.held.iter().any(|(node, _, _)| !self.tracker.done().any(|done| done == *node))
     }
 
-    /// Whether a write quorum holds just the merged row, settled: then it holds all that was written along with it, too.
+    /// Whether the merged row is settled on a write quorum. If so, that quorum also holds all its companion rows.
     pub fn is_settled(&self) -> bool {
         self.settled() == QuorumState::Reached
     }
 
-    /// A write quorum of each set holds just the merged row, settled.
+    /// Counts the nodes that hold exactly the merged row, settled, against a write quorum of each set.
     fn settled(&self) -> QuorumState {
         let mut tracker = self.tracker.fresh();
         for node in self.tracker.failed() {
@@ -389,7 +397,7 @@ impl<V: Stamped> Proposer<V> {
         tracker.state()
     }
 
-    /// The row is settled, and some of those that hold it say that it fails the condition.
+    /// Continues without a quorum of promises: the row is settled, and at least one node reports that the condition fails.
     fn declines(&mut self) -> Next {
         if let Some(stamp) = self.done_before() {
             return self.over(End::Written(stamp));
@@ -398,7 +406,7 @@ impl<V: Stamped> Proposer<V> {
         Next::Judge
     }
 
-    /// A quorum has promised: what became of earlier tries?
+    /// Continues after a quorum has promised. Earlier attempts are resolved before the condition is evaluated.
     fn promised(&mut self) -> Next {
         if let Some(stamp) = self.done_before() {
             return self.accepting(Accept::Earlier(stamp));
@@ -413,14 +421,14 @@ impl<V: Stamped> Proposer<V> {
             }
         }
         if unknown && !(self.repeats && self.is_complete()) {
-            // A node that has not answered may know.
+            // A node that has not replied yet may hold the missing part of the lineage.
             return if self.is_complete() { self.over(End::Unknown) } else { Next::Wait };
         }
         self.stage = Stage::Judging { promised: true };
         Next::Judge
     }
 
-    /// A try of the same call that took effect, made by another proposer.
+    /// Finds an attempt that took effect and carries this request's idempotency token, but was made by another proposer.
     fn done_before(&self) -> Option<Stamp> {
         let mark = self.mark?;
         let row = matches!(self.standing, Standing::Row(_)).then(|| self.standing.stamp());
@@ -429,7 +437,7 @@ impl<V: Stamped> Proposer<V> {
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
     }
 
-    /// The condition was judged on [`Proposer::row`].
+    /// Continues with the result of evaluating the condition on [`Proposer::row`].
     pub fn judged(&mut self, condition: Condition) -> Next {
         let Stage::Judging { promised } = self.stage else { return Next::Wait };
         let is_marked = self.mark.is_some_and(|mark| mark.is_on(self.ballot));
@@ -442,21 +450,22 @@ impl<V: Stamped> Proposer<V> {
                 Next::Again
             }
             Condition::Fails if !promised => self.over(End::Failed),
-            // While earlier tries stand somewhere, something above them has to be written.
+            // If a node may hold an earlier attempt, that attempt could still take effect. The failure is then final only after a higher
+            // ballot has been accepted.
             Condition::Fails if self.tried.is_empty() && self.settled() == QuorumState::Reached => {
                 self.over(End::Failed)
             }
             Condition::Fails if self.row.is_some() && is_marked => self.again(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
-            // What was there when it was tried is deleted and collected.
+            // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
             Condition::Fails if self.was_tried() => self.over(End::Unknown),
-            // Where there is nothing there is nothing that could be overtaken.
+            // There is no row and no earlier attempt, so nothing needs to be written back.
             Condition::Fails => self.over(End::Failed),
         }
     }
 
-    /// Writes the row that is there anew, whatever it is, so that nothing below the ballot can come up any more. Over at once
-    /// if there is none.
+    /// Rewrites the current row under the ballot, whatever it holds, so that no lower write can take effect later. Ends immediately if
+    /// there is no row.
     pub fn rewrite(&mut self) -> Next {
         match self.stage {
             Stage::Judging { promised: true } if self.row.is_some() => self.accepting(Accept::Same),
@@ -468,7 +477,7 @@ impl<V: Stamped> Proposer<V> {
     fn accepting(&mut self, what: Accept) -> Next {
         if what == Accept::New {
             self.tried.push(Try::new(self.ballot, self.sets.clone()));
-            // What became of it is told by a quorum of promises only.
+            // Only a quorum of promises can resolve this attempt later.
             self.may_decline = false;
         }
         self.use_ballot();
@@ -478,12 +487,12 @@ impl<V: Stamped> Proposer<V> {
         Next::Accept(what)
     }
 
-    /// Notes that something is written under the ballot: its promises have to stay.
+    /// Records that something is written under the current ballot, whose promises must therefore never be released.
     pub fn use_ballot(&mut self) {
         self.unused.retain(|ballot| *ballot != self.ballot);
     }
 
-    /// Takes the answer of `node` to the *accept* that carried `ballot`.
+    /// Handles the reply of `node` to the *accept* that carried `ballot`.
     pub fn on_accept(&mut self, node: NodeId, ballot: Stamp, reply: AcceptReply) -> Next {
         let Stage::Accepting(what) = self.stage else { return Next::Wait };
         if ballot != self.ballot {
@@ -518,7 +527,7 @@ impl<V: Stamped> Proposer<V> {
         self.fail(node)
     }
 
-    /// Notes that `node` did not answer the request of this stage.
+    /// Records that `node` failed to reply in the current phase.
     pub fn fail(&mut self, node: NodeId) -> Next {
         match self.stage {
             Stage::Preparing => {
@@ -540,7 +549,7 @@ impl<V: Stamped> Proposer<V> {
         }
     }
 
-    /// Gives this try up: the layout moved on, or something else calls for another one.
+    /// Abandons the current attempt, for example because it was refused or the layout changed.
     pub fn restart(&mut self) -> Next {
         if self.stage == Stage::Over {
             return Next::Wait;

@@ -1,4 +1,4 @@
-//! The rows that can be written conditionally, and conditions that a replica can check by itself.
+//! The row types that support conditional writes, and the conditions that a replica can check locally.
 
 use super::proposer::Stamped;
 use crate::codec::{self, CodecError};
@@ -6,7 +6,7 @@ use crate::schema::{AliasRow, ObjectRow, Row as _, RowError, TableId};
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// A row of a table that [`super::governs`] names. Encoded as the row itself.
+/// A row of a table that supports conditional writes ([`super::governs`]). It is encoded as the inner row, without a tag.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Governed {
     Object(ObjectRow),
@@ -14,7 +14,7 @@ pub enum Governed {
 }
 
 impl Governed {
-    /// Reads a row of `table`; `None` if such rows are not written conditionally.
+    /// Decodes a row of `table`. Returns `None` if that table does not support conditional writes.
     pub fn decode(table: TableId, bytes: &[u8]) -> Result<Option<Self>, CodecError> {
         Ok(match table {
             TableId::Object => Some(Self::Object(codec::decode(bytes)?)),
@@ -52,7 +52,7 @@ impl Governed {
         }
     }
 
-    /// The same content, written anew.
+    /// The same content under a new stamp.
     #[must_use]
     pub fn restamped(mut self, stamp: Stamp) -> Self {
         match &mut self {
@@ -91,15 +91,16 @@ impl Stamped for Governed {
         match (self, other) {
             (Self::Object(ours), Self::Object(theirs)) => ours.merge(&theirs),
             (Self::Alias(ours), Self::Alias(theirs)) => ours.merge(&theirs),
-            // One question is of one table.
+            // Both rows answer the same read, so they are always of the same table.
             _ => {}
         }
     }
 }
 
-/// What a proposer hopes to find. A replica that holds something else says so without promising anything: then a condition
-/// that fails costs one round trip and no write, however many ask at once. Whether the condition holds is judged by the
-/// proposer, on what a quorum holds.
+/// The state that a write's condition requires, sent with *prepare* as an optimization.
+///
+/// A replica whose row does not match returns the row without making a promise. A failing condition then costs one round trip and no
+/// write, however many clients compete. The decision remains with the proposer, which evaluates the condition on what a quorum holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Wanted {
     #[default]
@@ -110,7 +111,7 @@ pub enum Wanted {
     Something,
     /// A live object with this `ETag` (without quotes).
     Etag(String),
-    /// To look only: nothing is promised unless it has to be.
+    /// Never matches. Used for linearizable reads, which need promises only if the row turns out not to be settled.
     Never,
 }
 

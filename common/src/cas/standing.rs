@@ -1,15 +1,15 @@
-//! What a replica holds of a row, as far as conditional writes care.
+//! The state of a row on a replica, reduced to the one stamp that conditional writes compare.
 
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// What is stored of a row. Encoded as whether there is one, and the stamp.
+/// A row's stamp, or the floor if there is no row. Encoded as a pair: whether the row exists, and the stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "(bool, Stamp)", from = "(bool, Stamp)")]
 pub enum Standing {
     /// A row with this stamp; it may be a tombstone.
     Row(Stamp),
-    /// Nothing. Tombstones up to this stamp may have been collected.
+    /// No row. Tombstones with stamps up to `floor` may have been garbage collected.
     Absent { floor: Stamp },
 }
 
@@ -26,14 +26,14 @@ impl From<(bool, Stamp)> for Standing {
 }
 
 impl Standing {
-    /// The highest stamp that is known here: a write must be above it.
+    /// The highest stamp known for the row. A new write must exceed it.
     pub fn stamp(self) -> Stamp {
         match self {
             Self::Row(stamp) | Self::Absent { floor: stamp } => stamp,
         }
     }
 
-    /// What two replicas know together.
+    /// Combines the states of two replicas. A row takes precedence over its absence, whatever the floor.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         match (self, other) {

@@ -1,7 +1,7 @@
-//! The connections of a port: so many in all, and of one address at most a part of them.
+//! Connection limits of a listening port: one for all connections, and a lower one per client address.
 //!
-//! Where there are too many, the one that has done nothing for longest makes room. Those with a request under way stay: they end
-//! by themselves, or are cut off for being slow.
+//! At a limit, the connection that has been idle for longest is closed to admit the new one. A connection with a request in progress is
+//! never evicted: it either finishes or is disconnected for being too slow.
 
 use super::io::Activity;
 use super::proxies;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// How long a connection that was asked to close still has its place.
+/// The grace period for a connection that was asked to close. It keeps its slot until it has closed.
 pub(super) const CLOSING: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct Held {
 }
 
 impl Held {
-    /// Those that were not asked to close; of one origin, if it is given.
+    /// The connections that have not been asked to close, restricted to the address `of` if one is given.
     fn staying(&self, of: Option<u128>) -> impl Iterator<Item = &Arc<Activity>> {
         let is_meant = move |origin: Option<u128>| of.is_none() || of == origin;
         let all =
@@ -31,30 +31,30 @@ impl Held {
         all.filter(|activity| !activity.closing.is_cancelled())
     }
 
-    /// Asks the connection that has been idle for longest to close. False: none is idle.
+    /// Asks the connection that has been idle for longest to close. Returns false if none is idle.
     fn close_one(&self, of: Option<u128>) -> bool {
         let idle = self.staying(of).filter_map(|activity| Some((activity.idle_since()?, activity)));
         let longest = idle.min_by_key(|(since, _)| *since);
         longest.inspect(|(_, activity)| activity.closing.cancel()).is_some()
     }
 
-    /// Whether one more fits among `most`, if need be in place of one that closes for it.
+    /// Whether one more connection fits within the limit `most`. If necessary, this evicts an idle connection.
     fn has_room(&self, most: usize, held: usize, of: Option<u128>) -> bool {
         held < most || self.staying(of).count() < most || self.close_one(of)
     }
 }
 
-/// See the module's head.
+/// The connection limiter of one port.
 pub(super) struct Places {
     most: usize,
     most_of_one: usize,
-    /// These have no limit of their own: all their clients come from one address.
+    /// Trusted proxies are exempt from the per-address limit, because all their clients share one address.
     proxies: Vec<Network>,
     held: Mutex<Held>,
     free: Notify,
 }
 
-/// A connection's place, until it is dropped.
+/// A connection's slot, which is released on drop.
 pub(super) struct Place {
     places: Arc<Places>,
     number: u64,
@@ -66,7 +66,8 @@ impl Places {
         Arc::new(Self { most, most_of_one, proxies, held: Mutex::default(), free: Notify::new() })
     }
 
-    /// A place for who connects from `peer`. `None`: its address has too many, all of them busy.
+    /// Acquires a slot for a connection from `peer`, waiting if the port is at its limit and no connection is idle. Returns `None` if
+    /// the peer's address is at its own limit and all its connections are busy.
     pub(super) async fn take(self: &Arc<Self>, peer: &str) -> Option<Place> {
         let origin = if proxies::is_one(&self.proxies, peer) { None } else { origin_of(peer) };
         loop {
@@ -77,7 +78,7 @@ impl Places {
                 if origin.is_some() && !held.has_room(self.most_of_one, of_one, origin) {
                     return None;
                 }
-                // Those that are asked to close go soon, so another is let in for each; but not without end.
+                // An evicted connection closes soon, so its replacement is admitted at once. Twice the limit is the hard cap.
                 if held.all.len() < 2 * self.most && held.has_room(self.most, held.all.len(), None) {
                     let (number, activity) = (held.next, Arc::new(Activity::default()));
                     held.next += 1;

@@ -1,29 +1,30 @@
-//! How fast a round goes: it takes most of the time while nobody else asks this gateway for anything, a fifth of it else, and does less
-//! at once.
+//! Throttling of lifecycle rounds. While the gateway is serving clients, a round works for a fifth of the time and with less
+//! concurrency. While the gateway is idle, it works for four fifths.
 
 use hayloft_common::env::Env;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Removals under way at once: beside others, and alone.
+/// The number of concurrent deletions: while clients are active, and while the gateway is idle.
 const AT_ONCE: (usize, usize) = (4, 16);
-/// Rest beside others, as a multiple of the time that the work before took; alone the work is the multiple. And the least.
+/// The ratio of sleeping to working time while clients are active, and of working to sleeping time while the gateway is idle.
 const REST: u32 = 4;
 const LEAST_REST: Duration = Duration::from_millis(20);
-/// Requests are counted for so long. One a second comes from who watches a gateway that nobody uses.
+/// The minimum window over which requests are counted. Up to one request per second counts as idle, because monitoring causes that many.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// How many requests this gateway has answered so far.
+/// Returns the number of requests that this gateway has served so far.
 pub type Answered = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// See the module's head.
+/// A duty-cycle throttle that adapts to client load.
 pub(super) struct Pace {
     env: Env,
     answered: Answered,
-    /// When requests were counted last, and how many there had been.
+    /// The start of the current window, and the request count at that time.
     counted: (Duration, u64),
+    /// Whether the gateway was idle in the last window.
     alone: bool,
-    /// Since when there was no rest.
+    /// When the last sleep ended.
     began: Duration,
 }
 
@@ -43,7 +44,7 @@ impl Pace {
         if self.alone { AT_ONCE.1 } else { AT_ONCE.0 }
     }
 
-    /// Rests after what was done since the last rest.
+    /// Sleeps in proportion to the time spent working since the last sleep.
     pub(super) async fn rest(&mut self) {
         let (now, (since, before)) = (self.env.now(), self.counted);
         let passed = now.saturating_sub(since);

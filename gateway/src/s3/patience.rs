@@ -1,5 +1,7 @@
-//! Answers to what may take long. Clients and proxies give up when the head of an answer does not come; so after a while it goes
-//! out as of a success, then white space, and in the end what became of it, be it an error: as S3 does.
+//! Keep-alive responses for long-running operations.
+//!
+//! Clients and proxies time out if the response headers take too long. After a delay, the gateway therefore does what S3 does: it sends
+//! status 200, then whitespace at intervals, and finally the result document, which may be an error.
 
 use super::answer::{Running, S3Response};
 use super::error::S3Result;
@@ -12,14 +14,14 @@ use http::{HeaderValue, Response, header};
 use std::io;
 use std::time::Duration;
 
-/// Waited for the outcome. Proxies give up after a minute, some programs after half of that.
+/// How long to wait for the result before sending the headers. Proxies time out after a minute, and some clients after 30 seconds.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// Between two signs of life.
+/// The interval between keep-alive bytes.
 const BEAT: Duration = Duration::from_secs(5);
-/// What every document begins with.
+/// The XML declaration. It must precede any whitespace, so it is sent with the headers.
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
-/// Where the request was, for an error.
+/// The request details that an error document includes.
 pub(super) struct Where {
     pub(super) path: String,
     pub(super) id: String,
@@ -27,7 +29,7 @@ pub(super) struct Where {
 }
 
 impl Where {
-    /// The document of an answer, without what was sent before.
+    /// The result or error document, without the XML declaration that has already been sent.
     fn document(&self, done: S3Result<S3Response>) -> Bytes {
         let place = Place { path: &self.path, request_id: &self.id, region: &self.region, is_head: false };
         let response = done.unwrap_or_else(|error| error.response(place));
@@ -39,7 +41,7 @@ impl Where {
     }
 }
 
-/// Awaits an operation; if it takes long, answers before it is done.
+/// Awaits an operation, and switches to a keep-alive response if it takes long.
 pub(super) async fn answer(mut running: Running, at: Where) -> S3Result<S3Response> {
     if let Ok(done) = tokio::time::timeout(PATIENCE, &mut running).await {
         return done;

@@ -1,8 +1,9 @@
-//! What goes along with a row that is written conditionally: other rows of the same partition, in its transaction.
+//! Companion rows: other rows of the same partition, such as an object's versions, that a conditional write commits in one transaction
+//! with its target row.
 //!
-//! A try that came to nothing may have left such rows on some node, with stamps above those that count. So who builds on a row that may
-//! stand on few nodes writes anew what went along with it, right below his ballot, and takes that along with what he writes.
-//! (`common/docs/versions.md`, "Changes")
+//! A failed attempt may have left companion rows on some node, with higher stamps than the valid ones, so that merging would prefer
+//! them. A proposer that builds on an unsettled row therefore restamps that row's companions just below its own ballot, writes them to a
+//! quorum, and includes them in its own accept. See "Changes" in `common/docs/versions.md`.
 
 use crate::message::table::RowBytes;
 use hayloft_common::cas::{Accept, Governed, Stamped as _};
@@ -11,29 +12,32 @@ use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_common::stamp::Stamp;
 use std::cmp::Reverse;
 
-/// Of one operation, with all its tries.
+/// Tracks the companion rows of one operation across all its attempts.
 #[derive(Default)]
 pub struct Along {
-    /// What went along with the row of each try.
+    /// The stamp and the companion rows of each attempt that was sent.
     tries: Vec<(Stamp, Vec<RowBytes>)>,
+    /// The compensating rows to write if the operation fails after an attempt was sent.
     withdrawn: Vec<ObjectRow>,
-    /// What went along with the row on which this try builds.
+    /// The restamped companions of the row on which the current attempt builds.
     found: Vec<RowBytes>,
 }
 
 impl Along {
-    /// `tried`: the stamp of the plain write that the operation carries on, and what went along with its row.
+    /// `tried` holds the stamp and the companion rows of the plain write that the operation continues, if any.
     pub fn new(tried: Option<(Stamp, Vec<RowBytes>)>) -> Self {
         Self { tries: tried.into_iter().collect(), ..Self::default() }
     }
 
-    /// How other rows are to stand if nothing is written after all: instead of what was said before.
+    /// Sets the compensating rows to write if no attempt takes effect, replacing those of any previous call.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
         self.withdrawn = rows;
     }
 
-    /// A try with this ballot builds on `row`, which may stand on few nodes. `told`: what nodes say was written along with the row that
-    /// they hold, which has this stamp. What has to be on a quorum before anything is judged on it.
+    /// Records that the attempt with `ballot` builds on the unsettled `row`. Returns that row's companions, restamped, which must be on
+    /// a quorum before the condition is evaluated.
+    ///
+    /// `told` holds, for each node that replied, the stamp of its row and the companions that it reported.
     pub fn build_on(
         &mut self,
         row: &Governed,
@@ -52,19 +56,20 @@ impl Along {
         self.found.clone()
     }
 
-    /// A try builds on a row that stands.
+    /// Records that the attempt builds on a settled row, whose companions are already on a quorum.
     pub fn build_on_settled(&mut self) {
         self.found.clear();
     }
 
-    /// What a try that writes `rows` at `ballot` is to send.
+    /// The rows to send in an accept that writes the new `rows` at `ballot`.
     pub fn write(&mut self, ballot: Stamp, mut rows: Vec<RowBytes>) -> Vec<RowBytes> {
         self.tries.push((ballot, rows.get(1..).unwrap_or_default().to_vec()));
         rows.extend(self.found.iter().cloned());
         rows
     }
 
-    /// What is to be sent at `ballot` when the row that was `found` stays. `was_tried`: some node may hold the row of a try.
+    /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `was_tried` says that some node may hold the row of an
+    /// earlier attempt.
     pub fn stay(&self, found: &Governed, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
@@ -73,12 +78,14 @@ impl Along {
         if let Accept::Earlier(stamp) = what
             && let Some((_, companions)) = self.tries.iter().find(|(of, _)| *of == stamp)
         {
-            // If others have built on it they may have changed what it left; but what it ended stays so.
+            // Writes that built on the attempt may have changed its live companions, so these are restamped only if its row is still
+            // current. What the attempt deleted stays deleted, so its tombstones are restamped in either case.
             let stands = found.stamp() == stamp;
             rows.extend(restated(companions.iter().cloned(), ballot, |row| {
                 row.stamp == stamp && (stands || !row.is_live())
             }));
-            // Those others may have had a copy of its row alone. Under the stamp of then, this undoes none of their changes.
+            // Those writers may have seen a copy of the row without its companions. Sending the companions with their original stamps
+            // fills that gap and cannot undo any later change.
             rows.extend(companions.iter().filter(|row| !stands && row.table == TableId::Object).cloned());
         }
         if what == Accept::Same && was_tried {
@@ -92,7 +99,8 @@ fn bytes(row: &ObjectRow) -> RowBytes {
     RowBytes { table: TableId::Object, bytes: codec::encode(row) }
 }
 
-/// The rows with another stamp, of objects only those that `count`, and of several states of one the last.
+/// Gives the object rows a new stamp, keeping only those that `counts` selects and only the latest state of each. Rows of other tables
+/// pass through unchanged.
 fn restated(
     rows: impl Iterator<Item = RowBytes>,
     stamp: Stamp,
@@ -104,7 +112,7 @@ fn restated(
     objects.sort_by_cached_key(|row| (row.sort_key(), Reverse(row.stamp)));
     objects.dedup_by(|later, first| later.sort_key() == first.sort_key() && later.stamp < first.stamp);
     rows.extend(objects.into_iter().map(|object| bytes(&ObjectRow { stamp, ..object })));
-    // Each node that has them tells the same.
+    // Several nodes may have reported the same rows.
     rows.sort_by(|a, b| a.bytes.cmp(&b.bytes));
     rows.dedup();
     rows

@@ -1,4 +1,5 @@
-//! Plain writes of rows that can be written conditionally, too.
+//! Plain writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused write
+//! can be retried without being applied twice.
 
 use super::Tried;
 use crate::cluster::Cluster;
@@ -13,27 +14,30 @@ use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
-/// What became of a plain write.
+/// The outcome of a plain write.
 #[derive(Clone, Debug)]
 pub enum Put {
-    /// Durable on a write quorum of each set.
+    /// Durable on a write quorum of each replica set.
     Done,
-    /// Go above `newest`. Without `tried` no node has taken it, so it can simply be written again. Else some may have, and
-    /// somebody may have built on it: an [`Operation`](super::Operation) with it, and a condition that always holds, does it once.
+    /// Refused: a retry must be stamped above `newest`.
+    ///
+    /// If `tried` is `None`, no node stored the write, and it can simply be sent again. Otherwise another writer may have built on it.
+    /// The caller must then pass `tried` to an [`Operation`](super::Operation) whose condition always holds, which applies the write
+    /// only once.
     Outdated { newest: Stamp, tried: Option<Tried> },
 }
 
-/// Who may have taken each of the rows of a plain write.
+/// Tracks which nodes may have stored each row of a plain write.
 struct Account {
     stamp: Stamp,
-    /// For each row.
+    /// One entry per row.
     rows: Vec<Try>,
-    /// Nodes that may have taken something in an earlier round, whatever they say now.
+    /// Nodes that may have stored a row in an earlier round. A refusal in this round does not rule that out.
     before: Vec<NodeId>,
 }
 
 impl Account {
-    /// They are sent (again) to all nodes of `sets`.
+    /// Records the start of a round in which the rows are sent to all nodes of `sets`.
     fn send(&mut self, sets: &Sets, nodes: &[NodeId], rows: usize) {
         let seen = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
         self.before = nodes.iter().copied().filter(seen).collect();
@@ -43,7 +47,7 @@ impl Account {
         self.rows.iter_mut().for_each(|row| row.sent(nodes));
     }
 
-    /// A node refused a row.
+    /// Records that `node` refused a row, unless it may have stored the write in an earlier round.
     fn refused(&mut self, row: usize, node: NodeId) {
         if !self.before.contains(&node)
             && let Some(row) = self.rows.get_mut(row)
@@ -53,8 +57,8 @@ impl Account {
     }
 }
 
-/// Writes rows of one partition as [`fanout::write`] does in mode `Put`, and keeps account of who may have taken them. `stamp`
-/// is that of all rows that have one.
+/// Writes rows of one partition as [`fanout::write`] does in mode `Put`, and tracks which nodes may have stored them. All rows that have
+/// a stamp must carry `stamp`.
 pub async fn put(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -107,7 +111,7 @@ pub async fn put(
                     }
                 }
             }
-            // Once it is outdated the others are heard too, for a while: whether anybody has it.
+            // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
             if tracker.state() == QuorumState::Reached {
                 fanout::finish_in_background(cluster, calls, Vec::new(), 0, None);
                 return Ok(Put::Done);

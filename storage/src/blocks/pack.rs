@@ -1,17 +1,16 @@
-//! Blocks packed in append-only segment files, many writers sharing one sync.
+//! Packs blocks into append-only segment files, with group commit and preallocation.
 //!
-//! Puts join a queue; one leader at a time, in a blocking thread, takes what waits, writes it,
-//! syncs once and answers all. While it syncs, the next batch gathers.
+//! **Group commit.** Puts join a queue. One leader at a time, on a blocking thread, takes the waiting blocks, writes them, syncs once
+//! and acknowledges them all. The next batch accumulates during the sync.
 //!
-//! **Never over a synced record**: after a restart, writing goes on behind the end of the last segment's
-//! file (rounded up to the record alignment), never inside it. What a torn write left there stays as dead
-//! bytes and is passed over by scans. Within a run, a batch whose write failed is overwritten by the
-//! next: nobody was told of it.
+//! **A synced record is never overwritten.** After a restart, writing resumes after the end of the last segment's file, rounded up to
+//! the record alignment. The remains of a torn write stay as dead bytes, which scans skip. Within one run of the process, a batch whose
+//! write failed is overwritten by the next, which is safe because it was never acknowledged.
 //!
-//! **Preallocation**: on a hard disk a sync costs a quarter if the bytes before it went where something was written
-//! before, since then the file system has nothing to note. So on such disks (`disk::preallocation`) a segment's length is filled with zeros while
-//! nobody writes (the rest of this one, and the beginning of the next), and some room behind small batches when there is none left.
-//! The zeros are no part of the segment: its end is that of the last batch, and a stop in good order cuts them off.
+//! **Preallocation.** On a hard disk, a sync after an overwrite takes a quarter of the time of one after an append, because the file
+//! system has no metadata to update. On such disks (`disk::preallocation`) the writer therefore preallocates by writing zeros. While
+//! idle, it fills up to one segment's length: the rest of the current segment and the start of the next. If that space runs out, it adds
+//! some after small batches. The zeros are not part of the segment, which ends with its last batch, and a clean shutdown truncates them.
 
 use super::format::{
     HEADER, RecordHeader, SEGMENTS, SegmentHeader, aligned, record_size, segment_number, segment_path,
@@ -27,19 +26,19 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-/// Blocks that wait to be packed, of which the leader takes batches.
+/// The blocks waiting to be packed. The leader takes them in batches.
 pub(super) struct PackQueue<T> {
     waiting: VecDeque<Pending<T>>,
     led: bool,
 }
 
-/// A block that waits to be packed, and what is needed to answer its put.
+/// A block waiting to be packed, with the ticket that acknowledges its put.
 pub(super) struct Pending<T> {
     pub(super) hash: Hash,
     pub(super) payload: Bytes,
-    /// Written behind the block, if there is one.
+    /// The write-ahead record to store after the block (`notes.rs`), or empty if there is none.
     pub(super) note: Bytes,
-    /// Whether it is to stay in the page cache.
+    /// Whether the block should stay in the page cache.
     pub(super) cached: bool,
     pub(super) ticket: T,
 }
@@ -52,15 +51,16 @@ impl<T> Pending<T> {
 }
 
 const PAGE: usize = 4096;
-/// Room made in one go while nobody waits, and at least behind a batch, in bytes.
+/// The bytes preallocated per step while idle, and the minimum preallocated after a batch.
 const AHEAD: u64 = 4 << 20;
-/// Behind a batch it grows with the segment, up to this: making it costs the same syncs however much it is.
+/// Preallocation after a batch grows with the segment up to this limit, because it costs the same syncs whatever its size.
 const MOST_AHEAD: u64 = 16 << 20;
-/// Zeros that will be the next segment. They lie among the temporary files, which every start removes.
+/// The preallocated file that becomes the next segment. It is among the temporary files, which every startup removes.
 const SPARE: &str = "tmp/segment";
-/// Behind larger batches none is made: there the writing itself takes the time.
+/// Nothing is preallocated after a batch above this size, because its cost is dominated by the write rather than the sync.
 const SMALL_BATCH: usize = 1200 << 10;
-/// Nor behind so many that follow one: whoever comes first of a crowd has a batch to himself.
+/// Nothing is preallocated for this many small batches after a large one. The first put of a burst gets a batch to itself, so a small
+/// batch alone does not indicate a light load.
 const AFTER_LARGE: u8 = 2;
 
 impl<T> Default for PackQueue<T> {
@@ -70,13 +70,13 @@ impl<T> Default for PackQueue<T> {
 }
 
 impl<T> PackQueue<T> {
-    /// Adds a block; true if the caller must start a leader.
+    /// Queues a block. Returns true if the caller must start a leader.
     pub(super) fn push(&mut self, pending: Pending<T>) -> bool {
         self.waiting.push_back(pending);
         !std::mem::replace(&mut self.led, true)
     }
 
-    /// The next batch for the leader; when it is empty the leader's work is over.
+    /// Takes the leader's next batch. An empty batch ends its leadership.
     pub(super) fn take(&mut self) -> Vec<Pending<T>> {
         let mut batch: Vec<Pending<T>> = Vec::new();
         let mut bytes = 0;
@@ -91,19 +91,19 @@ impl<T> PackQueue<T> {
         batch
     }
 
-    /// Whether blocks wait or are being packed.
+    /// Whether any blocks are queued or being written.
     pub(super) fn is_busy(&self) -> bool {
         self.led
     }
 
-    /// The leader is gone without finishing: all that waits is given up.
+    /// Removes and returns all queued blocks after the leader has stopped without finishing.
     pub(super) fn abandon(&mut self) -> VecDeque<Pending<T>> {
         self.led = false;
         std::mem::take(&mut self.waiting)
     }
 }
 
-/// The end of the last segment of a disk. Used by one thread at a time.
+/// Appends to the last segment of a disk. Used by one thread at a time.
 pub(super) struct PackWriter {
     node: NodeId,
     disk: DiskId,
@@ -111,9 +111,9 @@ pub(super) struct PackWriter {
     /// The number of the next new segment.
     next: u32,
     current: Option<Current>,
-    /// [`SPARE`], and its length.
+    /// The file at [`SPARE`], and its length.
     spare: Option<(Arc<dyn DiskFile>, u64)>,
-    /// Small batches in a row.
+    /// The number of consecutive small batches.
     small: u8,
 }
 
@@ -121,9 +121,9 @@ struct Current {
     segment: u32,
     file: Arc<dyn DiskFile>,
     tail: u64,
-    /// Up to here the file was written, with batches or zeros.
+    /// The offset up to which the file has been written, with batches or preallocated zeros.
     filled: u64,
-    /// Whether the file's name is known to be durable.
+    /// Whether the file's directory entry is known to be durable.
     named: bool,
 }
 
@@ -141,8 +141,10 @@ impl PackWriter {
         Self { node, disk, segment_size, next, current: None, spare: None, small: AFTER_LARGE }
     }
 
-    /// Continues the last segment if there is room and it is one of ours. It is synced first: bytes that
-    /// only a killed process wrote are visible now, and must not vanish once a scan has found them.
+    /// Resumes the last segment if it is not full and its header names this node and disk.
+    ///
+    /// The file is synced first. A killed process may have left unsynced bytes in the page cache, and these must not vanish after a scan
+    /// has found them.
     pub(super) fn resume(&mut self, disk: &dyn Disk, fsync: bool) -> io::Result<()> {
         let Some(segment) = self.next.checked_sub(1).filter(|last| *last > 0) else { return Ok(()) };
         let path = segment_path(segment);
@@ -161,12 +163,12 @@ impl PackWriter {
         Ok(())
     }
 
-    /// The segment that is appended to, if there is one.
+    /// The segment being appended to, if any.
     pub(super) fn current(&self) -> Option<u32> {
         self.current.as_ref().map(|current| current.segment)
     }
 
-    /// Where the next batch will begin, or behind it.
+    /// A position after all acknowledged records, and at or before the start of the next batch.
     pub(super) fn end(&self) -> Place {
         let (segment, offset) = self
             .current
@@ -176,7 +178,7 @@ impl PackWriter {
         Place::Packed { segment, offset: offset as u32 }
     }
 
-    /// Makes some room where the next batches will go, `most` bytes in all. Says whether there could be more. Blocks.
+    /// Preallocates one step towards `most` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
     pub(super) fn make_room(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
         let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
             Some(current) => current,
@@ -198,7 +200,7 @@ impl PackWriter {
         Ok(room > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
     }
 
-    /// Makes the spare longer, towards `len`. Says whether it did.
+    /// Preallocates one more step of the spare file, up to `len` bytes. Returns whether the file grew.
     fn make_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
         let step = AHEAD.min(self.segment_size / 2);
         if self.spare.as_ref().map_or(0, |(_, filled)| *filled) + step > len {
@@ -207,7 +209,7 @@ impl PackWriter {
         let (file, filled) = match &mut self.spare {
             Some(spare) => spare,
             none => {
-                // One that could not be renamed is still there.
+                // A spare file whose rename failed may still exist.
                 let _ = disk.remove(SPARE);
                 none.insert((disk.create(SPARE).map_err(WriteError::Write)?, 0))
             }
@@ -218,7 +220,7 @@ impl PackWriter {
         Ok(true)
     }
 
-    /// Gives back the room that was made ahead.
+    /// Frees the preallocated space.
     pub(super) fn cut(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.spare.take().is_some() {
             disk.remove(SPARE)?;
@@ -229,12 +231,12 @@ impl PackWriter {
         }
     }
 
-    /// Appends no more to `segment`: the next batch begins a new one.
+    /// Stops appending to `segment`, so that the next batch starts a new one.
     pub(super) fn seal(&mut self, segment: u32) {
         self.current.take_if(|current| current.segment == segment);
     }
 
-    /// Appends a batch; when it returns all of it is durable (unless `fsync` is off). Blocks.
+    /// Appends a batch, which is durable on success unless `fsync` is off. Blocks the calling thread.
     pub(super) fn append<T>(
         &mut self,
         disk: &dyn Disk,
@@ -275,7 +277,7 @@ impl PackWriter {
         let segment = self.next;
         self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("segment numbers are used up"))?;
         let path = segment_path(segment);
-        // Somebody may have tidied the temporary files.
+        // The spare file may have been deleted by an external cleanup of temporary files.
         let spare = self.spare.take().map(|spare| disk.rename(SPARE, &path).map(|()| spare));
         let (file, filled) = match spare {
             Some(Ok(spare)) => spare,
@@ -284,7 +286,7 @@ impl PackWriter {
         };
         let header = SegmentHeader { node: self.node, disk: self.disk, segment }.encode();
         if let Err(error) = file.write_at(&header, 0) {
-            // An empty segment does no harm if it stays.
+            // Best effort: a leftover empty segment is harmless.
             let _ = disk.remove(&path);
             return Err(error);
         }
@@ -294,7 +296,7 @@ impl PackWriter {
 }
 
 impl Current {
-    /// Writes a batch at the tail, and `ahead` zeros behind it. Where its blocks lie.
+    /// Writes a batch at the tail, followed by `ahead` zeros. Returns the locations of its blocks.
     fn write<T>(&self, disk: DiskId, batch: &[Pending<T>], ahead: usize) -> io::Result<Vec<Location>> {
         let short: usize = batch.iter().map(Pending::size).filter(|size| *size < LONG_RECORD).sum();
         let mut records =
@@ -325,10 +327,10 @@ impl Current {
     }
 }
 
-/// Records on their way into a file: short ones are gathered, long ones written from where they are.
+/// Writes records to a file. Short records are buffered, and long ones are written directly from their payload to avoid a copy.
 struct Records<'a> {
     file: &'a dyn DiskFile,
-    /// Where the buffer belongs.
+    /// The file offset of the start of the buffer.
     at: u64,
     buffer: Vec<u8>,
 }
@@ -341,7 +343,7 @@ impl Records<'_> {
     fn add(&mut self, header: &RecordHeader, mut payload: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(&header.encode());
         if payload.len() >= LONG_RECORD {
-            // In whole pages, so that none is touched again while the disk takes it.
+            // Write whole pages, so that no page is modified again during its writeback.
             let (first, rest) =
                 payload.split_at((self.end().next_multiple_of(PAGE as u64) - self.end()) as usize);
             let (pages, last) = rest.split_at(rest.len() - rest.len() % PAGE);
@@ -350,7 +352,7 @@ impl Records<'_> {
             self.flush()?;
             self.file.write_at(pages, self.at)?;
             self.at += pages.len() as u64;
-            // The disk works while the next record is copied.
+            // Start writeback now, so that the disk works while the next record is copied.
             self.file.write_out(from..self.at);
             payload = last;
         }
@@ -367,7 +369,8 @@ impl Records<'_> {
     }
 }
 
-/// Gives the space of a packed block back, if that is what lies there. Scans pass over the hole as over room made ahead.
+/// Frees a packed block's space by punching a hole, if the record at `location` is that block. Scans skip the hole as they skip
+/// preallocated zeros.
 pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
     let Place::Packed { segment, offset } = location.place else { return Ok(()) };
     let (file, at) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
@@ -377,7 +380,7 @@ pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Re
     }
 }
 
-/// Whether a file starts with the header of this segment.
+/// Whether the file starts with the header of this segment.
 fn read_header(file: &dyn DiskFile, node: NodeId, disk: DiskId, segment: u32) -> io::Result<bool> {
     let mut bytes = [0; HEADER];
     let len = file.read_at(&mut bytes, 0)?;

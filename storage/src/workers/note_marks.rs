@@ -1,5 +1,5 @@
-//! Moves the marks up that say from where on notes beside blocks count (`notes.rs`), and does again what notes say that a crash
-//! may have taken from the metadata.
+//! Checkpointing and crash recovery for the write-ahead records that are stored next to blocks (`notes.rs`). A background task advances
+//! each disk's checkpoint (its *mark*), and at startup the records after the checkpoints are replayed.
 
 use crate::blocks::Noted;
 use crate::commit::{CommitError, Job};
@@ -12,14 +12,14 @@ use hayloft_proto::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two moves of the marks.
+/// The time between checkpoints.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// How long a disk may take to say where its blocks end, and puts to be done. Else the marks stay for now.
+/// The timeout for a disk to report where its blocks end, and for puts in flight to finish. On expiry, the checkpoint does not advance.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Notes carried out at once.
+/// The number of notes that are replayed concurrently.
 const PARALLEL: usize = 64;
 
-/// Moves the marks up, now and then.
+/// Starts the task that advances the checkpoints periodically.
 pub fn watch(node: &Arc<Node>) {
     let node = node.clone();
     let env = node.env.clone();
@@ -33,7 +33,7 @@ pub fn watch(node: &Arc<Node>) {
     });
 }
 
-/// Moves the marks up, or `away`: for a node that stops.
+/// Advances the checkpoints of active disks and removes those of idle ones. With `away`, for a clean shutdown, it removes both kinds.
 pub async fn move_marks(node: &Node, away: bool) -> Result<(), RpcError> {
     let marks = node.blocks.notes.marks_to_move(away);
     if marks.up.is_empty() && marks.away.is_empty() {
@@ -47,12 +47,13 @@ pub async fn move_marks(node: &Node, away: bool) -> Result<(), RpcError> {
 async fn write_marks(node: &Node, marks: &MarksToMove) -> Result<(), RpcError> {
     let mut batch = Batch::new();
     for disk in &marks.up {
-        // One that hangs or is gone keeps its mark.
+        // A disk that hangs or is missing keeps its old checkpoint.
         if let Ok(Ok(end)) = tokio::time::timeout(PATIENCE, node.blocks.store.end(*disk)).await {
             notes::set_mark(&mut batch, &end);
         }
     }
-    // Who wrote before that end has begun by now.
+    // Every put that wrote a note before those positions has started by now. Once these puts finish, their rows are in the engine, and
+    // the synced commit below makes them durable.
     if !node.blocks.notes.wait_for_puts(&node.env, PATIENCE).await {
         return Err(RpcError::Timeout);
     }
@@ -63,13 +64,13 @@ async fn write_marks(node: &Node, marks: &MarksToMove) -> Result<(), RpcError> {
     Ok(())
 }
 
-/// Does again what the notes say that were found at a start. Before the node serves.
+/// Replays the notes found at startup, then deletes their checkpoints. This must finish before the node serves requests.
 pub async fn carry_out(node: &Arc<Node>, found: Found) -> Result<(), RpcError> {
     carry_out_all(node, found.notes).await?;
     node.rows.blocking(move |rows| Ok(notes::forget(&*rows.engine, found.read)?)).await
 }
 
-/// Does again what the notes say, in any order.
+/// Replays notes concurrently. Their order does not matter, because rows merge.
 pub(super) async fn carry_out_all(node: &Arc<Node>, notes: Vec<Noted>) -> Result<(), RpcError> {
     if !notes.is_empty() {
         tracing::info!(notes = notes.len(), "what was stored just before the last end is looked through");

@@ -1,4 +1,7 @@
-//! How workers run: all waiting, pausing, slowing down (tranquility) and counting of errors is here.
+//! The run loop of background workers: scheduling, pausing, throttling, and backoff after errors.
+//!
+//! The throttle is a duty cycle. While the node is in use, a worker sleeps after each step for the step's duration multiplied by the
+//! worker's *tranquility*. On an idle node it runs at full speed.
 
 use super::background::Background;
 use super::error::WorkerError;
@@ -7,30 +10,30 @@ use hayloft_common::env::BackOff;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between errors in a row.
+/// The backoff after consecutive errors.
 const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
 
-/// When a worker wants its next turn.
+/// When a worker's next step should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Now: there is more to do.
+    /// As soon as the throttle allows, because more work is pending.
     Again,
-    /// After this long, or when it is woken.
+    /// After this delay, or earlier if the worker is woken.
     After(Duration),
 }
 
-/// One kind of background work on one node. It keeps what must outlive the process in the metadata engine, never in itself:
-/// it may be stopped between any two awaits.
+/// One kind of background work on one node. A worker may be stopped at any await point, so it must keep all state that has to survive a
+/// restart in the metadata engine.
 pub trait Worker: Send + Sync + 'static {
-    /// Its name for the operator; unique on a node. Its tranquility is the variable `NAME-tranquility`.
+    /// The name that operators see, unique on a node. The variable `NAME-tranquility` sets the worker's throttle.
     fn name(&self) -> &'static str;
 
-    /// How many times as long as it worked it rests between two steps while the node is in use, unless set otherwise.
+    /// The default throttle: the ratio of sleeping time to working time while the node is in use.
     fn tranquility(&self) -> u32 {
         0
     }
 
-    /// A bounded piece of work.
+    /// Does a bounded amount of work.
     fn step(
         &self,
         background: &Arc<Background>,
@@ -38,7 +41,7 @@ pub trait Worker: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Next, WorkerError>> + Send;
 }
 
-/// Starts a worker; it ends with the node's tasks.
+/// Starts a worker, which runs until the node's tasks are stopped.
 pub fn start(background: &Arc<Background>, worker: impl Worker) {
     let slot = background.workers.add(worker.name(), worker.tranquility());
     background.node.env.spawn(slot.name, run(background.clone(), worker, slot));
@@ -78,10 +81,10 @@ async fn run(background: Arc<Background>, worker: impl Worker, slot: Arc<Slot>) 
             tracing::warn!(worker = slot.name, %error, "background work failed; it is tried again");
         }
         match done {
-            // Others get a turn even if this worker never waits for anything.
+            // Yield, so that a worker that never waits cannot starve other tasks.
             Ok(Next::Again) if pause.is_zero() => tokio::task::yield_now().await,
             Ok(Next::Again) => tokio::time::sleep(pause).await,
-            // Woken early or not: both lead to the next step.
+            // A wake-up and a timeout both lead to the next step.
             _ => drop(tokio::time::timeout(pause, slot.woken()).await),
         }
     }
