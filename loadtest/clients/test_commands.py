@@ -64,6 +64,103 @@ def test_an_ambiguous_bucket_id_is_refused_with_the_ids(cluster: Cluster, name: 
     assert "ambiguous" in message and (new in message or "…" in message)
 
 
+@pytest.mark.parametrize("kind", ["key", "token"])
+def test_a_repeated_delete_spares_a_longer_name(cluster: Cluster, name: str, kind: str) -> None:
+    cluster.ctl(kind, "create", name)
+    other = cluster.ctl(kind, "create", f"{name}-new")
+    other_id = other.get("accessKeyId") or other["id"]
+    assert f"{name} (" in text(cluster, kind, "delete", name, "--yes")
+    assert f"Did you mean {name}-new" in refusal(cluster, kind, "delete", name, "--yes")
+    assert "8 digits" in refusal(cluster, kind, "delete", other_id[:7], "--yes")
+    assert cluster.ctl(kind, "info", name)["name"] == f"{name}-new"
+    assert f"{name}-new" in text(cluster, kind, "delete", other_id[:10], "--yes")
+
+
+def test_no_change_takes_a_partial_name(cluster: Cluster, bucket: str, name: str) -> None:
+    cluster.ctl("key", "create", f"{name}-new")
+    before = cluster.ctl("bucket", "info", bucket)
+    short, node = before["id"][:7], cluster.ctl("status")["nodes"][0]["id"][:7]
+    for command in (
+        f"key rename {name} other",
+        f"key expire {name} --in 1d",
+        f"key allow {name} --create-bucket",
+        f"bucket allow {bucket} --read --key {name}",
+        f"bucket alias {bucket} other --local {name}",
+        f"bucket deny {short} --read --key {name}-new",
+        f"bucket website {short} on",
+        f"bucket website {short} --deny",
+        f"bucket versioning {short} on",
+        f"bucket publish {short}",
+        f"bucket set {short} acl public-read",
+        f"bucket set-quotas {short} --max-objects 1",
+        f"bucket set-monotonic-reads {short} on",
+        f"bucket alias {short} other",
+        f"bucket snapshot {short}",
+        f"bucket snapshot drop {short} a --yes",
+        f"bucket snapshot schedule {short} --every 1",
+        f"bucket restore {short} --at 1h --yes",
+        f"bucket delete {short} --yes",
+        f"node forget {node}",
+        f"node replace {node} other --apply",
+        f"meta trust {node} --yes",
+        f"repair tables --node {node}",
+    ):
+        assert "Did you mean" in refusal(cluster, *command.split()), command
+    assert cluster.ctl("bucket", "info", short) == before
+    assert bucket in text(cluster, "bucket", "website", before["id"][:8], "on")
+    assert f"{name}-new" in text(cluster, "bucket", "deny", bucket, "--read", "--key", f"{name}-new")
+
+
+def test_events_name_only_the_nodes_that_made_the_change(own_cluster: Cluster) -> None:
+    own_cluster.options |= {"gateways": 1}
+    cluster = own_cluster.start()
+    refusal(cluster, "worker", "set", "nosuch", "1")
+    text(cluster, "worker", "set", "scrub-tranquility", "3")
+    cluster.kill(cluster.processes("storage")[0])
+    wait_for(lambda: not all(node["isUp"] for node in cluster.ctl("status")["nodes"]))
+    for command in ("worker set scrub-tranquility 4", "repair tables", "block retry --all", "meta snapshot"):
+        refusal(cluster, *command.split())
+    changes = [event["what"] for event in cluster.ctl("events")["events"] if event["kind"] == "change"]
+    assert not any("nosuch" in what for what in changes)
+    assert changes[-5] == "set scrub-tranquility to 3 on all nodes"
+    assert all(" on 2 of 3 nodes; it failed on " in what for what in changes[-4:]), changes
+
+
+def test_shortening_a_protected_retention_needs_yes(cluster: Cluster, bucket: str, name: str) -> None:
+    def forms(days: int) -> list[str]:
+        rule = {"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": days}}
+        xml = (
+            "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><NoncurrentVersionExpiration>"
+            f"<NoncurrentDays>{days}</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>"
+        )
+        return [json.dumps({"Rules": [rule]}), json.dumps({"LifecycleConfiguration": {"Rule": [rule]}}), xml]
+
+    cluster.ctl("bucket", "create", name, "--protect", "4w")
+    command = ("bucket", "set", name, "lifecycle")
+    for short, same in zip(forms(1), forms(28), strict=True):
+        assert "from 28d to 1d" in refusal(cluster, *command, short)
+        text(cluster, *command, same)
+    text(cluster, "bucket", "unset", name, "lifecycle")
+    assert "from unlimited" in refusal(cluster, *command, forms(90)[0])
+    assert cluster.ctl(*command, forms(1)[0], "--yes")["access"]["noncurrentDays"] == 1
+    text(cluster, "bucket", "set", bucket, "lifecycle", forms(1)[0])
+
+
+def test_unpublish_says_what_keeps_a_bucket_public(cluster: Cluster, bucket: str) -> None:
+    text(cluster, "bucket", "website", bucket, "on")
+    assert f"`hayloft bucket website {bucket} off`" in hayloft(cluster, "bucket", "unpublish", bucket)[2]
+    text(cluster, "bucket", "website", bucket, "off")
+    assert hayloft(cluster, "bucket", "unpublish", bucket)[::2] == (0, "")
+    text(cluster, "bucket", "set", bucket, "acl", "public-read")
+    assert "policy or ACL" in hayloft(cluster, "bucket", "unpublish", bucket)[2]
+
+
+def test_a_capital_m_is_not_taken_for_minutes(cluster: Cluster, name: str) -> None:
+    for command in ("key create NAME --expires-in", "token create NAME --expires-in", "key expire NAME --in"):
+        assert "ambiguous" in refusal(cluster, *command.replace("NAME", name).split(), "1M", code=2)
+    text(cluster, "layout", "wait", "--timeout", "1M")
+
+
 def test_admin_tokens(cluster: Cluster, name: str) -> None:
     secret = text(cluster, "token", "create", name, "--scope", "ListKeys,Metrics", "--expires-in", "12h", "-q").strip()
     assert [call(cluster, path, token=secret)[0] for path in ("ListKeys", "ListBuckets")] == [200, 403]
@@ -208,7 +305,8 @@ def test_suspending_a_protected_bucket_needs_yes(cluster: Cluster, name: str) ->
 
 def test_versioning_and_website_commands(cluster: Cluster, s3: Any, bucket: str) -> None:
     for words, state in [([], "off"), (["off"], "off"), (["on"], "enabled"), ([], "enabled"), (["Suspended"], "suspended")]:
-        assert text(cluster, "bucket", "versioning", bucket, *words).startswith(f"Versioning: {state}")
+        output = text(cluster, "bucket", "versioning", bucket, *words)
+        assert f"Versioning: {state}" in output and bucket in output
     assert cluster.ctl("bucket", "website", bucket, "on", "-e", "404.html")["access"]["public"]
     text(cluster, "bucket", "website", bucket, "--allow", "-i", "start.html")
     site = s3.get_bucket_website(Bucket=bucket)

@@ -37,8 +37,8 @@ CASES: dict[str, tuple[list[dict[str, Any]], dict[str, Any], str, str, str]] = {
             rule("Allow", "ListBucket", "", Condition={"StringLike": {"s3:prefix": "pub/*"}}),
         ],
         {},
-        "read, list pub/* (policy)",
-        "read, list pub/* (policy)",
+        "pub/*: read, list (policy)",
+        "pub/*: read, list (policy)",
         ALL,
     ),
     "exception": (
@@ -47,6 +47,13 @@ CASES: dict[str, tuple[list[dict[str, Any]], dict[str, Any], str, str, str]] = {
         "read pub/* except pub/secret/* (policy)",
         "read pub/* except pub/secret/* (policy)",
         "read except pub/secret/* (key rights); read K2V items, list, write, delete (key rights)",
+    ),
+    "several operations": (
+        [rule("Allow", action, "/pub/*", Principal=GUEST) for action in ("GetObject", "PutObject", "DeleteObject")],
+        {},
+        "none",
+        "pub/*: read, write, delete (policy)",
+        ALL,
     ),
     "overlap": (
         [rule("Allow", "DeleteObject", "/pub/*"), rule("Deny", "DeleteObject*", "!/*.jpg")],

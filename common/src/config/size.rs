@@ -19,6 +19,8 @@ pub struct UnitError {
 const SIZE: &str = "a size: write a number of bytes, or a number and one of K M G T P (powers of 1000) or \
                     KiB MiB GiB TiB PiB (powers of 1024), such as \"10GiB\"";
 const DURATION: &str = "a duration: write a number and one of ms s m h d w, such as \"30s\"";
+const UNAMBIGUOUS_DURATION: &str =
+    "a valid duration: `M` is ambiguous. Write `m` for minutes, or days for months, such as \"30d\"";
 
 /// Units by factor, largest first within each family; names are compared in lower case.
 const SIZE_UNITS: [(&str, u64); 23] = [
@@ -118,13 +120,20 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     parse_units(text, &SIZE_UNITS).ok_or_else(|| UnitError { text: text.into(), what: SIZE })
 }
 
-/// The duration that `text` means, to the millisecond.
+/// The duration that `text` means, to the millisecond. `M` is minutes, which existing configurations and scripts rely on.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    parse_duration_in(text, TimeUnit::Seconds)
+    duration_in(text, TimeUnit::Seconds)
 }
 
-/// As [`parse_duration`], with another meaning for a bare number.
+/// As [`parse_duration`], with another meaning for a bare number. Refuses `M`, which many people write for months.
 pub fn parse_duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
+    if text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M") {
+        return Err(UnitError { text: text.into(), what: UNAMBIGUOUS_DURATION });
+    }
+    duration_in(text, bare)
+}
+
+fn duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
     parse_units(text, &[("", bare.millis())])
         .or_else(|| sum_of_terms(text.trim()))
         .map(Duration::from_millis)
@@ -295,6 +304,15 @@ mod tests {
         let error = parse_whole("36h", TimeUnit::Days).unwrap_err();
         assert_eq!(error.to_string(), "`36h` is not a whole number of days");
         assert!(parse_duration("1h30").is_err());
+    }
+
+    #[test]
+    fn a_capital_m_is_minutes_only_where_it_always_was() {
+        for text in ["1M", "1 M", "1M2d", "1d 2M"] {
+            assert!(parse_duration_in(text, TimeUnit::Days).unwrap_err().to_string().contains("ambiguous"));
+        }
+        assert_eq!(parse_duration_in("1Min", TimeUnit::Days), Ok(Duration::from_mins(1)));
+        assert_eq!(parse_duration("1M"), Ok(Duration::from_mins(1)));
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! `hayloft bucket`: buckets, their names, and who may use them.
 
 use super::bucket_text::{report, show_list};
-use super::find::{confirm, find_bucket, find_bucket_access, find_key};
+use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
 use super::origin::{self, ExportOptions, OriginCommand};
 use super::protect::{self, RestoreOptions};
-use super::report::Report;
+use super::report::{Report, warn};
 use super::setting::{self, Switch, VersioningOptions, WebsiteOptions};
 use super::snapshot::{self, SnapshotOptions};
 use crate::client::{Client, read};
@@ -20,7 +20,7 @@ use hayloft_proto::admin::{
 };
 use serde_json::{Value, json};
 
-/// Commands about buckets. BUCKET is a name, an id, or the unique beginning of an id.
+/// Commands about buckets. BUCKET is a name, an id, or at least 8 digits of an id; read-only commands take any unique prefix of an id.
 #[derive(Subcommand, Debug)]
 pub enum BucketCommand {
     /// List all buckets
@@ -123,7 +123,7 @@ pub enum BucketCommand {
         setting: String,
         /// JSON as the AWS CLI takes it, or S3's XML; `@FILE` or `file://FILE` reads a file, `-` standard input
         value: String,
-        /// Suspend versioning even if the bucket is protected
+        /// Confirm a change that weakens a protected bucket: suspended versioning, or a shorter retention
         #[arg(long)]
         yes: bool,
     },
@@ -231,31 +231,32 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
             Ok(Report::new(json, text))
         }
         BucketCommand::Delete { bucket, yes } => {
-            let (_, info) = find_bucket(client, bucket).await?;
-            confirm(*yes, &format!("delete bucket {bucket} (id {})", info.id))?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let bucket = bucket_label(&info);
+            confirm(*yes, &format!("delete bucket {bucket}"))?;
             let id = info.id.to_string();
             let json = client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await?;
-            Ok(Report::new(json, format!("Bucket {bucket} is deleted.\n")))
+            Ok(Report::new(json, format!("Bucket {bucket} deleted.\n")))
         }
         BucketCommand::Alias { bucket, name, local } => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
             alias(client, Endpoint::AddBucketAlias, &info, name, local.as_deref()).await
         }
         BucketCommand::Unalias { name, local } => {
             let info = match local {
-                None => find_bucket(client, name).await?.1,
+                None => find_exact_bucket(client, name).await?.1,
                 Some(key) => local_bucket(client, key, name).await?,
             };
             alias(client, Endpoint::RemoveBucketAlias, &info, name, local.as_deref()).await
         }
         BucketCommand::SetMonotonicReads { bucket, switch } => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
             let body =
                 UpdateBucket { monotonic_reads: Some(*switch == Switch::On), ..UpdateBucket::default() };
             setting::update(client, &info, &body).await.map(report)
         }
         BucketCommand::SetQuotas { bucket, max_size, max_objects } => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
             let quotas = Quotas {
                 max_size: max_size.map_or(info.quotas.max_size, |limit| limit.0),
                 max_objects: max_objects.map_or(info.quotas.max_objects, |limit| limit.0),
@@ -288,14 +289,31 @@ fn usage_error(error: &anyhow::Error) -> ! {
 
 /// Changes what everybody may read.
 async fn publish(client: &Client, bucket: &str, wanted: Option<(&str, bool)>) -> anyhow::Result<Report> {
-    let (_, info) = find_bucket(client, bucket).await?;
+    let (_, info) = find_exact_bucket(client, bucket).await?;
     let after =
         change_policy(client, &info, |old, name| policy::publish(policy::PUBLISHED, old, name, wanted))
             .await?;
     if wanted.is_some() {
         setting::warn_unless_public(&after.1);
+    } else {
+        warn_if_still_public(&after.1, bucket);
     }
     Ok(report(after))
+}
+
+/// `unpublish` removes only the statement that `publish` added.
+fn warn_if_still_public(bucket: &BucketInfo, name: &str) {
+    if !bucket.access.as_ref().map_or(bucket.website_access, |access| access.properties.public) {
+        return;
+    }
+    let advice = if bucket.website_access {
+        format!("it is served as a website. To end that, run `hayloft bucket website {name} off`")
+    } else {
+        format!(
+            "its policy or ACL allows anonymous access. Change that with `hayloft bucket set {name}` or `unset`"
+        )
+    };
+    warn(&format!("the bucket is still public: {advice}"));
 }
 
 /// Puts the policy that `change` makes of the bucket's own, and of its name.
@@ -314,7 +332,7 @@ async fn change_policy(
 
 /// The bucket that `key` alone calls `name`.
 async fn local_bucket(client: &Client, key: &str, name: &str) -> anyhow::Result<BucketInfo> {
-    let (_, key) = find_key(client, key, &[]).await?;
+    let key = find_exact_key(client, key).await?;
     let Some(bucket) =
         key.buckets.iter().find(|bucket| bucket.local_aliases.iter().any(|alias| alias == name))
     else {
@@ -335,7 +353,7 @@ async fn alias(
     let alias = match local {
         None => Alias::Global { global_alias: name.to_owned() },
         Some(key) => {
-            let (_, key) = find_key(client, key, &[]).await?;
+            let key = find_exact_key(client, key).await?;
             Alias::Local { access_key_id: key.access_key_id, local_alias: name.to_owned() }
         }
     };
@@ -344,11 +362,18 @@ async fn alias(
 }
 
 async fn permit(client: &Client, endpoint: Endpoint, rights: &Rights) -> anyhow::Result<Report> {
-    let (_, bucket) = find_bucket(client, &rights.bucket).await?;
-    let (_, key) = find_key(client, &rights.key, &[]).await?;
+    let (_, bucket) = find_exact_bucket(client, &rights.bucket).await?;
+    let key = find_exact_key(client, &rights.key).await?;
     let permissions = BucketPermissions { read: rights.read, write: rights.write, owner: rights.owner };
+    let may = matches!(endpoint, Endpoint::AllowBucketKey);
+    let heading =
+        format!("Access {} key {}.\n\n", if may { "granted to" } else { "revoked from" }, key_label(&key));
+    let report = |bucket| {
+        let report = report(bucket);
+        Report { text: format!("{heading}{}", report.text), ..report }
+    };
     if rights.create {
-        let (id, may) = (&key.access_key_id, matches!(endpoint, Endpoint::AllowBucketKey));
+        let id = &key.access_key_id;
         let change = |old: Option<&Value>, name: &str| policy::let_create(id, old, name, may);
         let done = change_policy(client, &bucket, change).await?;
         if !(rights.read || rights.write || rights.owner) {

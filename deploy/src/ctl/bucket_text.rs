@@ -1,6 +1,7 @@
 //! Buckets as text for people.
 
-use super::report::{Report, fields, rights};
+use super::find::bucket_label;
+use super::report::{Report, UNKNOWN_ACCESS, fields, rights};
 use super::table::{Table, shown};
 use hayloft_common::config::size::human_size;
 use hayloft_proto::admin::{BucketInfo, BucketListItem, BucketProperties, FeatureState};
@@ -22,7 +23,7 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
         ">Size limit",
         "Created",
         "ID",
-        "Names for one key",
+        "Local names",
     ]);
     for bucket in buckets {
         let local: Vec<_> = bucket
@@ -33,7 +34,7 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
         let size = bucket.size;
         table.row([
             bucket.global_aliases.join(", "),
-            bucket.access.as_ref().map(|access| access.labels.join(", ")).unwrap_or_default(),
+            bucket.access.as_ref().map_or("unknown".into(), |access| access.labels.join(", ")),
             size.map(|size| size.objects.to_string()).unwrap_or_default(),
             size.map(|size| human_size(size.bytes)).unwrap_or_default(),
             size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
@@ -42,14 +43,15 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
             local.join(", "),
         ]);
     }
-    table.to_string()
+    let is_unknown = buckets.iter().any(|bucket| bucket.access.is_none());
+    table.to_string() + if is_unknown { UNKNOWN_ACCESS } else { "" }
 }
 
 fn show(bucket: &BucketInfo) -> String {
     let quota = |value: Option<u64>, show: fn(u64) -> String| value.map_or("none".into(), show);
     let items = match (bucket.items, bucket.item_bytes) {
         (Some(items), Some(bytes)) => format!("{items} ({})", human_size(bytes)),
-        _ => "not known now: too few nodes answer".into(),
+        _ => "unknown (too few nodes are reachable)".into(),
     };
     let mut pairs = vec![
         ("Bucket id", bucket.id.to_string()),
@@ -82,7 +84,12 @@ fn show(bucket: &BucketInfo) -> String {
         ));
     }
     pairs.extend(bucket.access.iter().flat_map(|access| properties(&access.properties)));
-    format!("{}\n{}{}", fields(&pairs), access(bucket), settings(bucket))
+    let mut note = "";
+    if bucket.access.is_none() {
+        pairs.extend(["Protected", "Public"].map(|name| (name, "unknown".to_owned())));
+        note = UNKNOWN_ACCESS;
+    }
+    format!("{}\n{}{note}{}", fields(&pairs), access(bucket), settings(bucket))
 }
 
 pub(super) fn versioning(bucket: &BucketInfo) -> &'static str {
@@ -103,9 +110,13 @@ fn website(bucket: &BucketInfo) -> String {
 }
 
 pub(super) fn website_report(bucket: &BucketInfo) -> String {
-    let mut pairs = vec![("Website", website(bucket))];
-    pairs.extend(bucket.access.iter().map(|access| ("Anonymous access", access.anonymous.summary.clone())));
-    fields(&pairs)
+    let anonymous =
+        bucket.access.as_ref().map_or("unknown (the gateway is too old)", |access| &access.anonymous.summary);
+    fields(&[
+        ("Bucket", bucket_label(bucket)),
+        ("Website", website(bucket)),
+        ("Anonymous access", anonymous.to_owned()),
+    ])
 }
 
 fn properties(bucket: &BucketProperties) -> Vec<(&'static str, String)> {
@@ -149,7 +160,7 @@ fn access(bucket: &BucketInfo) -> String {
             key.access_key_id.clone(),
             key.name.clone(),
             key.bucket_local_aliases.join(", "),
-            found.map(|key| key.access.summary.clone()).unwrap_or_default(),
+            found.map_or("unknown".into(), |key| key.access.summary.clone()),
         ]);
     }
     for key in effective {
@@ -157,11 +168,11 @@ fn access(bucket: &BucketInfo) -> String {
             table.row(without_rights(&key.access_key_id, &key.name, &key.access.summary));
         }
     }
-    if table.is_empty() {
-        "Access: no keys. Grant access with `hayloft bucket allow`.\n".into()
-    } else {
-        table.to_string()
+    if !table.is_empty() {
+        return table.to_string();
     }
+    let state = if bucket.access.is_some() { "Access: no keys." } else { "Key rights: none." };
+    format!("{state} Grant access with `hayloft bucket allow`.\n")
 }
 
 /// Each setting as indented JSON that `bucket set` takes back.
@@ -198,7 +209,16 @@ mod tests {
         assert!(text.contains("Size limit:         1.0 kB\n"), "{text}");
         assert!(text.contains("Object limit:       none\n"), "{text}");
         assert!(text.contains("Monotonic reads:    on\n"), "{text}");
-        assert!(text.contains("RW-     GK1  app   pics\n"), "{text}");
+        assert!(text.contains("RW-     GK1  app   pics        unknown\n"), "{text}");
+        assert!(text.contains("Public:             unknown\n") && text.contains("too old"), "{text}");
+    }
+
+    #[test]
+    fn a_list_from_an_old_gateway_does_not_look_private() {
+        let list =
+            json!([{"id": "cd".repeat(16), "created": "", "globalAliases": ["photos"], "localAliases": []}]);
+        let text = show_list(&serde_json::from_value::<Vec<_>>(list).unwrap());
+        assert!(text.contains("photos  unknown") && text.contains("too old"), "{text}");
     }
 
     #[test]

@@ -1,14 +1,72 @@
-//! What people mean by the start of an id, or by a name; and whether they mean it.
+//! Resolves names and id prefixes to nodes, keys and buckets, and asks for confirmation.
+//!
+//! Read-only commands accept any unique partial match. Commands that change something do not: a mistyped name, or the name of
+//! something already deleted, would select another object.
 
+use super::table::shown;
 use crate::client::{Client, ClientError, read};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{BucketInfo, ClusterLayout, ClusterStatus, Endpoint, KeyInfo, RoleChange};
 use serde_json::Value;
 
+/// The shortest id prefix that is unlikely to be a word or a typo.
+const MIN_ID_DIGITS: usize = 8;
+
 /// Refuses to go on without `--yes`.
 pub(super) fn confirm(yes: bool, what: &str) -> anyhow::Result<()> {
     anyhow::ensure!(yes, "this would {what}: repeat the command with --yes to do it");
     Ok(())
+}
+
+/// Refuses a partial match: `text` must be one of the names, the id, or a long enough prefix of the id.
+pub(super) fn require_exact(kind: &str, text: &str, id: &str, names: &[String]) -> anyhow::Result<()> {
+    let digits = text.strip_prefix("GK").unwrap_or(text);
+    let is_long_prefix = id.starts_with(text) && digits.len() >= MIN_ID_DIGITS && is_hex(digits);
+    anyhow::ensure!(
+        id == text || is_long_prefix || names.iter().any(|name| name == text),
+        "no {kind} is named `{}`. Did you mean {}? A change needs the exact name, or at least {MIN_ID_DIGITS} digits of the id",
+        shown(text),
+        label(id, names)
+    );
+    Ok(())
+}
+
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// `name (id)`, or the id alone if there is no name.
+pub(super) fn label(id: &str, names: &[String]) -> String {
+    let names = names.join(", ");
+    if names.is_empty() { id.to_owned() } else { format!("{} ({id})", shown(&names)) }
+}
+
+pub(super) fn key_label(key: &KeyInfo) -> String {
+    label(&key.access_key_id, std::slice::from_ref(&key.name))
+}
+
+pub(super) fn bucket_label(bucket: &BucketInfo) -> String {
+    label(&bucket.id.to_string(), &bucket.global_aliases)
+}
+
+pub(super) fn node_label(id: NodeId, status: &ClusterStatus) -> String {
+    label(&id.short(), hostname(id, status).as_slice())
+}
+
+fn hostname(id: NodeId, status: &ClusterStatus) -> Option<String> {
+    status.nodes.iter().find(|node| node.id == id)?.hostname.clone()
+}
+
+/// Refuses a short id prefix for a node that is changed at once, without a staged change to review.
+pub(super) async fn require_exact_node(client: &Client, text: &str) -> anyhow::Result<()> {
+    // Nothing else can match partially, and the token may not cover the calls below.
+    if text.len() >= MIN_ID_DIGITS || !is_hex(text) {
+        return Ok(());
+    }
+    let (layout, status) = super::layout::known_nodes(client).await?;
+    let id = find_node(text, &layout, &status)?;
+    let hostname = hostname(id, &status).map(|name| name.to_ascii_lowercase());
+    require_exact("node", &text.to_ascii_lowercase(), &id.to_string(), hostname.as_slice())
 }
 
 /// The only node among `known` whose id starts with `prefix`; a full id need not be known.
@@ -79,6 +137,20 @@ pub(super) async fn find_key(
     Ok((value, key))
 }
 
+/// The key that a command is about to change.
+pub(super) async fn find_exact_key(client: &Client, text: &str) -> anyhow::Result<KeyInfo> {
+    let (_, key) = find_key(client, text, &[]).await?;
+    require_exact("key", text, &key.access_key_id, std::slice::from_ref(&key.name))?;
+    Ok(key)
+}
+
+/// The bucket that a command is about to change, with its effective access.
+pub(super) async fn find_exact_bucket(client: &Client, text: &str) -> anyhow::Result<(Value, BucketInfo)> {
+    let (json, bucket) = find_bucket_access(client, text).await?;
+    require_exact("bucket", text, &bucket.id.to_string(), &bucket.global_aliases)?;
+    Ok((json, bucket))
+}
+
 /// The bucket that `name` (a global name, an id, or the start of an id) means.
 pub(super) async fn find_bucket(client: &Client, name: &str) -> anyhow::Result<(Value, BucketInfo)> {
     search_bucket(client, name, "false").await
@@ -118,6 +190,19 @@ mod tests {
         assert!(resolve_node("zz", &ids).unwrap_err().to_string().contains("hayloft status"));
         let unknown = "ab".repeat(32);
         assert_eq!(resolve_node(&unknown, &ids).unwrap().to_string(), unknown);
+    }
+
+    #[test]
+    fn a_change_needs_an_exact_name_or_a_long_id_prefix() {
+        let check = |text, id| require_exact("key", text, id, &["nas-new".to_owned()]);
+        let id = "GK0123456789abcdef01234567";
+        for text in ["nas-new", id, "GK01234567"] {
+            assert!(check(text, id).is_ok(), "{text}");
+        }
+        for text in ["nas", "", "GK0123456", "01234567"] {
+            assert!(check(text, id).unwrap_err().to_string().contains("Did you mean nas-new"), "{text}");
+        }
+        assert!(check("backup-user", "backup-user-2").is_err(), "an imported id can be a word");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! `hayloft key`: access keys.
 
-use super::find::{confirm, find_key};
-use super::report::{Report, fields, rights, warn};
-use super::table::{Table, shown};
+use super::find::{confirm, find_exact_key, find_key, key_label};
+use super::report::{Report, UNKNOWN_ACCESS, fields, rights, warn};
+use super::table::Table;
 use crate::client::{Client, read};
 use anyhow::Context as _;
 use clap::Subcommand;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-/// Commands about keys. KEY is an id, a name, or the unique beginning of one.
+/// Commands about keys. KEY is a name, an id, or at least 8 digits of an id; `info` takes any unique part.
 #[derive(Subcommand, Debug)]
 pub enum KeyCommand {
     /// List all keys
@@ -103,7 +103,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
         KeyCommand::Info { key, show_secret } => {
             let more = [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
             let (json, key) = find_key(client, key, &more).await?;
-            Ok(Report::new(json, show(&key)))
+            Ok(Report::new(json, show_with_access(&key)))
         }
         KeyCommand::Create { name, allow_create_bucket, expires_in } => {
             let allow = allow_create_bucket.then_some(KeyPermissions { create_bucket: true });
@@ -122,11 +122,11 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             update(client, key, KeySettings { name: Some(name.clone()), ..KeySettings::default() }).await
         }
         KeyCommand::Delete { key, yes } => {
-            let (_, info) = find_key(client, key, &[]).await?;
-            confirm(*yes, &format!("delete key {} ({})", info.access_key_id, shown(&info.name)))?;
+            let info = find_exact_key(client, key).await?;
+            confirm(*yes, &format!("delete key {}", key_label(&info)))?;
             let query = [("id", info.access_key_id.as_str())];
             let json = client.post(Endpoint::DeleteKey, &query, &json!({})).await?;
-            Ok(Report::new(json, format!("Key {} is deleted.\n", info.access_key_id)))
+            Ok(Report::new(json, format!("Key {} deleted.\n", key_label(&info))))
         }
         KeyCommand::Import { id, secret, name, yes: _ } => {
             let secret_access_key = match secret {
@@ -197,14 +197,14 @@ fn read_secret() -> anyhow::Result<String> {
 }
 
 async fn update(client: &Client, key: &str, settings: KeySettings) -> anyhow::Result<Report> {
-    let (_, info) = find_key(client, key, &[]).await?;
+    let info = find_exact_key(client, key).await?;
     let query = [("id", info.access_key_id.as_str())];
     client.post(Endpoint::UpdateKey, &query, &settings).await?;
     let (json, key) = find_key(client, &info.access_key_id, &[("access", "true")]).await?;
     if settings.name.is_some() {
         warn_of_namesakes(client, &key).await;
     }
-    Ok(Report::new(json, show(&key)))
+    Ok(Report::new(json, show_with_access(&key)))
 }
 
 fn show_list(keys: &[KeyListItem]) -> String {
@@ -233,6 +233,11 @@ fn show(key: &KeyInfo) -> String {
     format!("{}\n{}", fields(&pairs), buckets(key))
 }
 
+/// For a key that was requested with its effective access.
+fn show_with_access(key: &KeyInfo) -> String {
+    show(key) + if key.access.is_none() { UNKNOWN_ACCESS } else { "" }
+}
+
 fn buckets(key: &KeyInfo) -> String {
     let mut table =
         Table::new(&["Rights", "Bucket", "Names", "Local names", "Properties", "Effective access"]);
@@ -240,6 +245,7 @@ fn buckets(key: &KeyInfo) -> String {
     let given = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
     let all: BTreeMap<_, _> =
         given.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
+    let missing = || if key.access.is_none() { "unknown" } else { "" }.to_owned();
     for (id, names) in all {
         let given = key.buckets.iter().find(|bucket| bucket.id == id);
         let effective = effective.iter().find(|bucket| bucket.id == id);
@@ -248,8 +254,8 @@ fn buckets(key: &KeyInfo) -> String {
             id.to_string()[..16].to_owned(),
             names.join(", "),
             given.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
-            effective.map(|bucket| bucket.properties.labels.join(", ")).unwrap_or_default(),
-            effective.map(|bucket| bucket.access.summary.clone()).unwrap_or_default(),
+            effective.map_or_else(missing, |bucket| bucket.properties.labels.join(", ")),
+            effective.map_or_else(missing, |bucket| bucket.access.summary.clone()),
         ]);
     }
     if !table.is_empty() {
@@ -271,7 +277,9 @@ mod tests {
         let text = show(&serde_json::from_value(key.clone()).unwrap());
         assert!(text.contains("Secret:             (shown with --show-secret)\n"), "{text}");
         assert!(text.contains("May create buckets: yes\n"), "{text}");
-        assert!(text.contains("R-O     cdcdcdcdcdcdcdcd  photos, pics\n"), "{text}");
+        assert!(text.contains("R-O     cdcdcdcdcdcdcdcd  photos, pics"), "{text}");
+        let old = show_with_access(&serde_json::from_value(key.clone()).unwrap());
+        assert!(old.contains("unknown     unknown\n") && old.contains("too old"), "{old}");
         key["secretAccessKey"] = json!("s3cr3t");
         assert!(show(&serde_json::from_value(key).unwrap()).contains("s3cr3t"));
     }

@@ -1,7 +1,7 @@
 //! `hayloft node`: what concerns one node. Replacing stages a node in another's place; forgetting drops one that is gone.
 
 use super::apply::{apply, parse_capacity};
-use super::find::find_node;
+use super::find::{find_node, node_label, require_exact_node};
 use super::layout::{known_nodes, role_of, staged};
 use super::layout_text::has_staged;
 use super::report::Report;
@@ -46,13 +46,21 @@ pub(super) async fn run(client: &Client, command: &NodeCommand) -> anyhow::Resul
 }
 
 async fn forget(client: &Client, node: &str) -> anyhow::Result<Report> {
+    require_exact_node(client, node).await?;
     let (layout, status) = known_nodes(client).await?;
     let id = find_node(node, &layout, &status)?;
     let json = client.post(Endpoint::ForgetClusterNode, &[], &ForgetClusterNode { id }).await?;
-    Ok(Report::new(json, format!("Node {} is forgotten. It reappears if it is started again.\n", id.short())))
+    Ok(Report::new(
+        json,
+        format!("Node {} is forgotten. It reappears if it is started again.\n", node_label(id, &status)),
+    ))
 }
 
 async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Report> {
+    if replace.apply {
+        require_exact_node(client, &replace.old).await?;
+        require_exact_node(client, &replace.new).await?;
+    }
     let (layout, status) = known_nodes(client).await?;
     anyhow::ensure!(
         !replace.apply || !has_staged(&layout),
@@ -60,7 +68,13 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
     );
     let update = UpdateClusterLayout { roles: changes(replace, &layout, &status)?, parameters: None };
     let report = staged(client, &update).await?;
-    if replace.apply { apply(client, layout.version.saturating_add(1)).await } else { Ok(report) }
+    if !replace.apply {
+        return Ok(report);
+    }
+    let label = |node| find_node(node, &layout, &status).map(|id| node_label(id, &status));
+    let heading = format!("Node {} replaces node {}.\n", label(&replace.new)?, label(&replace.old)?);
+    let applied = apply(client, layout.version.saturating_add(1)).await?;
+    Ok(Report { text: heading + &applied.text, ..applied })
 }
 
 /// The changes to stage, or why the node can't be replaced.

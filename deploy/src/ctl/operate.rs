@@ -1,6 +1,6 @@
 //! `hayloft repair`, `worker`, `block`, `meta`, `verify`: what concerns nodes from inside, on one of them or on all.
 
-use super::find::confirm;
+use super::find::{confirm, require_exact_node};
 use super::report::{Report, ago};
 use super::table::{Table, shown};
 use crate::client::{Client, read};
@@ -206,6 +206,29 @@ async fn post<T: DeserializeOwned>(
     Ok((json, answers))
 }
 
+/// As [`post`], for a request that changes the nodes.
+async fn change<T: DeserializeOwned>(
+    client: &Client,
+    endpoint: Endpoint,
+    on: &OnNodes,
+    body: &(impl Serialize + Sync),
+) -> anyhow::Result<(Value, PerNode<T>)> {
+    if let Some(node) = &on.node {
+        require_exact_node(client, node).await?;
+    }
+    post(client, endpoint, on, body).await
+}
+
+/// Says on which nodes `what` was done; empty if there are none.
+fn done_on<T>(what: &str, answers: &PerNode<T>) -> String {
+    let nodes: Vec<String> = answers.success.keys().map(NodeId::short).collect();
+    match nodes.len() {
+        0 => String::new(),
+        1 => format!("{what} on node {}.\n", nodes[0]),
+        count => format!("{what} on {count} nodes: {}.\n", nodes.join(", ")),
+    }
+}
+
 /// A report that fails if a node did not answer.
 fn report<T>(json: Value, text: String, answers: &PerNode<T>) -> Report {
     let refusal = (!answers.error.is_empty()).then(|| {
@@ -233,8 +256,15 @@ pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<R
         (What::Scrub, Scrub::Cancel) => RepairType::Scrub(ScrubCommand::Cancel),
     };
     let request = LaunchRepairOperation { repair_type };
-    let (json, answers) = post::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
-    let text = format!("Started on {} nodes; follow it with `hayloft worker list`.\n", answers.success.len());
+    let (json, answers) = change::<()>(client, Endpoint::LaunchRepairOperation, &repair.on, &request).await?;
+    let what = match repair.scrub {
+        Scrub::Start => "Started",
+        Scrub::Pause => "Paused",
+        Scrub::Resume => "Resumed",
+        Scrub::Cancel => "Cancelled",
+    };
+    let advice = if answers.success.is_empty() { "" } else { "See `hayloft worker list` for progress.\n" };
+    let text = done_on(what, &answers) + advice;
     Ok(report(json, text, &answers))
 }
 
@@ -280,7 +310,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
             let (json, mut answers) =
-                post::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
+                change::<BTreeMap<String, String>>(client, Endpoint::SetWorkerVariable, on, &request).await?;
             for values in answers.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
@@ -383,9 +413,9 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
         }
         BlockCommand::Retry { all, hashes, on } => {
             let request = RetryBlockResync { all: *all, block_hashes: hashes.clone() };
-            let (json, answers) = post::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
+            let (json, answers) = change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
             let count: u64 = answers.success.values().map(|retried| retried.count).sum();
-            Ok(report(json, format!("{count} blocks are tried again now.\n"), &answers))
+            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &answers), &answers))
         }
         BlockCommand::Purge { hashes, yes } => {
             let what = format!("delete every object that needs one of {} blocks", hashes.len());
@@ -429,12 +459,13 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
             confirm(*yes, &format!("take what {node} holds for complete, whatever it lacks"))?;
             let on = OnNodes { node: Some(node.clone()) };
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
-            let (json, answers) = post::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
-            return Ok(report(json, "It serves what it has.\n".into(), &answers));
+            let (json, answers) =
+                change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
+            return Ok(report(json, done_on("Metadata marked as complete", &answers), &answers));
         }
     };
     let (json, answers) =
-        post::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
+        change::<Snapshot>(client, Endpoint::CreateMetadataSnapshot, on, &serde_json::json!({})).await?;
     let mut table = Table::new(&["Node", "Snapshot", ">Size", ">Entries"]);
     for (node, taken) in &answers.success {
         table.row([node.short(), taken.path.clone(), human_size(taken.bytes), taken.entries.to_string()]);

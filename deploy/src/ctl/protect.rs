@@ -1,6 +1,6 @@
 //! Buckets for backups, and the way back: `hayloft bucket create --protect`, `hayloft bucket restore`.
 
-use super::find::find_bucket;
+use super::find::{bucket_label, find_exact_bucket};
 use super::key::lifetime;
 use super::report::Report;
 use crate::client::{Client, read};
@@ -131,7 +131,7 @@ async fn set_up(client: &Client, name: &str, id: &str, days: u32) -> anyhow::Res
 }
 
 pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow::Result<Report> {
-    let (_, bucket) = find_bucket(client, &options.bucket).await?;
+    let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
     let mut request = RestoreObjects {
         bucket_id: bucket.id,
         prefix: options.prefix.clone(),
@@ -166,7 +166,7 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
              Nothing was changed: repeat the command with --yes to do it.\n"
         ),
     };
-    let text = outcome + &restore_hints(&bucket, &sum);
+    let text = format!("Bucket {}\n{outcome}{}", bucket_label(&bucket), restore_hints(&bucket, &sum));
     Ok(Report::new(serde_json::to_value(sum)?, text))
 }
 

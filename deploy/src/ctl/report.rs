@@ -5,6 +5,10 @@ use hayloft_common::config::size::human_duration;
 use serde_json::Value;
 use std::time::Duration;
 
+/// Follows output in which a gateway of release 0.2 or older left out the effective access.
+pub(super) const UNKNOWN_ACCESS: &str = "\nProperties (such as public or protected) and effective access are unknown: the gateway is too old to report them. \
+    Upgrade it to see them.\n";
+
 /// What a command found or did.
 #[derive(Debug)]
 pub struct Report {

@@ -2,8 +2,8 @@
 
 use super::bucket_text;
 use super::document;
-use super::find::{confirm, find_bucket_access};
-use super::report::{Report, warn};
+use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket};
+use super::report::{Report, fields, warn};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
@@ -97,7 +97,50 @@ fn shorthand(setting: &str, text: &str) -> Option<Value> {
 }
 
 fn is_protected(bucket: &BucketInfo) -> bool {
-    bucket.access.as_ref().is_some_and(|access| access.properties.protection == FeatureState::Enabled)
+    if let Some(access) = &bucket.access {
+        return access.properties.protection == FeatureState::Enabled;
+    }
+    // A gateway of release 0.2 reports no properties: look for what `--protect` sets.
+    let contains =
+        |setting, word| bucket.settings.get(setting).is_some_and(|value| value.to_string().contains(word));
+    contains("versioning", "Enabled") && contains("policy", "HayloftProtect")
+}
+
+/// The fewest days for which a lifecycle document, in any accepted form, keeps noncurrent versions. `None` is forever.
+/// XML is only scanned, and errs on the short side: disabled rules count, and an unreadable number is 0.
+fn retention_days(document: &Value) -> Option<u64> {
+    let days = |text: &str| text.trim().parse().unwrap_or(0);
+    match document {
+        Value::String(xml) => {
+            let elements = xml.split('<').filter_map(|element| element.split_once('>'));
+            let found = elements.filter(|(tag, _)| !tag.starts_with('/') && tag.contains("NoncurrentDays"));
+            found.map(|(_, text)| days(text)).min()
+        }
+        Value::Array(items) => items.iter().filter_map(retention_days).min(),
+        Value::Object(_) if document["Status"] == "Disabled" => None,
+        Value::Object(fields) => match fields.get("NoncurrentDays") {
+            Some(number) => Some(days(number.to_string().trim_matches('"'))),
+            None => fields.values().filter(|value| !value.is_string()).filter_map(retention_days).min(),
+        },
+        _ => None,
+    }
+}
+
+fn confirm_retention(bucket: &BucketInfo, lifecycle: &Value, yes: bool) -> anyhow::Result<()> {
+    let old = bucket.settings.get("lifecycle").and_then(retention_days);
+    let shorter = retention_days(lifecycle).filter(|new| old.is_none_or(|old| *new < old));
+    let Some(new) = shorter.filter(|_| is_protected(bucket)) else { return Ok(()) };
+    let old = old.map_or("unlimited".to_owned(), |days| format!("{days}d"));
+    let what = format!(
+        "shorten the retention of the protected bucket {} from {old} to {new}d, and permanently delete older versions",
+        bucket_label(bucket)
+    );
+    confirm(yes, &what)
+}
+
+/// The bucket of a command that shows a setting, or changes it if `is_change`.
+async fn find(client: &Client, name: &str, is_change: bool) -> anyhow::Result<(Value, BucketInfo)> {
+    if is_change { find_exact_bucket(client, name).await } else { find_bucket_access(client, name).await }
 }
 
 /// Applies a change, and returns the bucket as it is afterwards.
@@ -141,7 +184,10 @@ pub(super) async fn set(
     value: Value,
     yes: bool,
 ) -> anyhow::Result<Report> {
-    let (_, bucket) = find_bucket_access(client, name).await?;
+    let (_, bucket) = find_exact_bucket(client, name).await?;
+    if setting == "lifecycle" {
+        confirm_retention(&bucket, &value, yes)?;
+    }
     // The word is the same in every form of the document.
     if setting == "versioning" && (value.is_null() || value.to_string().contains("Suspended")) {
         confirm_suspension(&bucket, name, yes)?;
@@ -150,7 +196,7 @@ pub(super) async fn set(
 }
 
 pub(super) async fn versioning(client: &Client, options: &VersioningOptions) -> anyhow::Result<Report> {
-    let found = find_bucket_access(client, &options.bucket).await?;
+    let found = find(client, &options.bucket, options.switch.is_some()).await?;
     let (json, bucket) = match options.switch {
         Some(Switch::On) => put(client, &found.1, "versioning", json!({"Status": "Enabled"})).await?,
         Some(Switch::Off) if found.1.settings.contains_key("versioning") => {
@@ -159,12 +205,18 @@ pub(super) async fn versioning(client: &Client, options: &VersioningOptions) -> 
         }
         _ => found,
     };
-    Ok(Report::new(json, format!("Versioning: {}\n", bucket_text::versioning(&bucket))))
+    Ok(Report::new(
+        json,
+        fields(&[
+            ("Bucket", bucket_label(&bucket)),
+            ("Versioning", bucket_text::versioning(&bucket).to_owned()),
+        ]),
+    ))
 }
 
 pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow::Result<Report> {
     let WebsiteOptions { bucket, switch, allow, deny, index_document, error_document } = options;
-    let found = find_bucket_access(client, bucket).await?;
+    let found = find(client, bucket, *allow || *deny || switch.is_some()).await?;
     let enabled = *allow || *switch == Some(Switch::On);
     if !enabled && !deny && switch.is_none() {
         return Ok(Report::new(found.0, bucket_text::website_report(&found.1)));

@@ -1,6 +1,6 @@
 //! `hayloft bucket snapshot`: names for moments of a bucket.
 
-use super::find::{confirm, find_bucket};
+use super::find::{bucket_label, confirm, find_bucket, find_exact_bucket};
 use super::report::Report;
 use super::table::Table;
 use crate::client::{Client, read};
@@ -66,13 +66,14 @@ fn hours(text: &str) -> Result<u32, String> {
 pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::Result<Report> {
     match (&options.command, &options.bucket) {
         (None, Some(bucket)) => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let bucket = info.global_aliases.first().unwrap_or(bucket);
             let (name, at) = (options.name.clone(), options.at.clone());
             let body = CreateBucketSnapshot { bucket_id: info.id, name, at };
             let json = client.post(Endpoint::CreateBucketSnapshot, &[], &body).await?;
             let BucketSnapshot { name, at } = read(Endpoint::CreateBucketSnapshot, &json)?;
             let text = format!(
-                "Snapshot {name} is taken, of {at}.\n\
+                "Snapshot {name} of bucket {bucket} created, as of {at}.\n\
                  S3 programs read it as the bucket `{bucket}_{name}`; `hayloft bucket restore {bucket} --at {name}` goes back to it.\n"
             );
             Ok(Report::new(json, text))
@@ -85,14 +86,16 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
             Ok(Report::new(json, show(&kept.unwrap_or_default())))
         }
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let bucket = bucket_label(&info);
             confirm(*yes, &format!("drop the snapshot {name} of {bucket}"))?;
             let body = DeleteBucketSnapshot { bucket_id: info.id, name: name.clone() };
             let json = client.post(Endpoint::DeleteBucketSnapshot, &[], &body).await?;
-            Ok(Report::new(json, format!("Snapshot {name} is dropped.\n")))
+            Ok(Report::new(json, format!("Snapshot {name} of bucket {bucket} deleted.\n")))
         }
         (Some(SnapshotCommand::Schedule { bucket, every, keep }), _) => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let bucket = bucket_label(&info);
             let body = ScheduleBucketSnapshots { bucket_id: info.id, every_hours: *every, keep: *keep };
             let json = client.post(Endpoint::ScheduleBucketSnapshots, &[], &body).await?;
             let text = match every {

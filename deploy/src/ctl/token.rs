@@ -1,9 +1,9 @@
 //! `hayloft token`: tokens for the admin API and the console.
 
-use super::find::confirm;
+use super::find::{confirm, label, require_exact};
 use super::key::{expiry, expiry_after, lifetime};
 use super::report::{Report, fields};
-use super::table::{Table, shown};
+use super::table::Table;
 use crate::client::{Client, read};
 use anyhow::Context as _;
 use clap::Subcommand;
@@ -11,7 +11,7 @@ use hayloft_proto::admin::{AdminToken, AdminTokenSettings, Endpoint};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// TOKEN is an id, a name, or a unique part of one.
+/// TOKEN is a name, an id, or at least 8 digits of an id; `info` takes any unique part.
 #[derive(Subcommand, Debug)]
 pub enum TokenCommand {
     /// List all admin tokens
@@ -84,19 +84,25 @@ pub(super) async fn run(client: &Client, command: &TokenCommand) -> anyhow::Resu
             Ok(Report::new(json, text))
         }
         TokenCommand::Delete { token, yes } => {
-            let (_, token) = find(client, token).await?;
-            let id = token.id.unwrap_or_default();
-            confirm(*yes, &format!("delete admin token {id} ({})", shown(&token.name)))?;
+            let (_, found) = find(client, token).await?;
+            let (id, names) = (found.id.unwrap_or_default(), [found.name]);
+            require_exact("admin token", without_secret(token), &id, &names)?;
+            let label = label(&id, &names);
+            confirm(*yes, &format!("delete admin token {label}"))?;
             let json = client.post(Endpoint::DeleteAdminToken, &[("id", &id)], &json!({})).await?;
-            Ok(Report::new(json, format!("Admin token {id} deleted.\n")))
+            Ok(Report::new(json, format!("Admin token {label} deleted.\n")))
         }
     }
 }
 
-async fn find(client: &Client, text: &str) -> anyhow::Result<(Value, AdminToken)> {
-    // A leaked token can be given whole: its id stands before the dot, and its secret stays out of the query.
+/// A leaked token can be given whole: its id comes before the dot, and its secret must stay out of queries and messages.
+fn without_secret(text: &str) -> &str {
     let id = text.split_once('.').map(|(id, _)| id).filter(|id| id.len() == 24 && hex::decode(id).is_ok());
-    let json = match client.get(Endpoint::GetAdminTokenInfo, &[("search", id.unwrap_or(text))]).await {
+    id.unwrap_or(text)
+}
+
+async fn find(client: &Client, text: &str) -> anyhow::Result<(Value, AdminToken)> {
+    let json = match client.get(Endpoint::GetAdminTokenInfo, &[("search", without_secret(text))]).await {
         Err(error) if error.is_not_found() => anyhow::bail!(
             "{error}: see `hayloft token list`. Tokens without an id are changed in the gateway's configuration"
         ),

@@ -64,9 +64,10 @@ fn no_access(summary: &str) -> EffectiveAccess {
     EffectiveAccess { grants: Vec::new(), summary: summary.to_owned() }
 }
 
-/// Grants in words. Operations with the same restrictions share a clause.
+/// Grants in words. Operations with the same restrictions share a clause, where the restrictions come first: after a list,
+/// they would seem to apply to its last item only.
 fn summary(grants: &[AccessGrant]) -> String {
-    let mut clauses: Vec<(Vec<&str>, String)> = Vec::new();
+    let mut clauses: Vec<(Vec<&str>, (String, &str))> = Vec::new();
     for grant in grants {
         let mut words = Vec::new();
         match grant.objects.as_str() {
@@ -88,14 +89,20 @@ fn summary(grants: &[AccessGrant]) -> String {
             AccessSource::Policy => "(policy)",
             AccessSource::Acl => "(ACL)",
         };
-        words.push(source.to_owned());
-        let restrictions = words.join(" ");
+        let restrictions = (words.join(" "), source);
         match clauses.iter_mut().find(|(_, other)| *other == restrictions) {
             Some((operations, _)) => operations.push(&grant.operation),
             None => clauses.push((vec![&grant.operation], restrictions)),
         }
     }
-    let clauses = clauses.iter().map(|(operations, rest)| format!("{} {rest}", operations.join(", ")));
+    let clauses = clauses.iter().map(|(operations, (limits, source))| match &operations[..] {
+        _ if limits.is_empty() => format!("{} {source}", operations.join(", ")),
+        [operation] => format!("{operation} {limits} {source}"),
+        _ if limits.starts_with("except ") => {
+            format!("all objects {limits}: {} {source}", operations.join(", "))
+        }
+        _ => format!("{limits}: {} {source}", operations.join(", ")),
+    });
     if grants.is_empty() { "none".to_owned() } else { clauses.collect::<Vec<_>>().join("; ") }
 }
 

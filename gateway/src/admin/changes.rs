@@ -3,9 +3,12 @@
 //! Only fields that are named here reach the log, so no secret can.
 
 use super::{Admin, Call};
+use crate::http::body::ResponseBody;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::schema::KeyId;
-use hayloft_proto::admin::Endpoint;
+use hayloft_proto::admin::{Endpoint, PerNode};
+use http::Response;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -108,6 +111,14 @@ fn rights(body: &Value) -> String {
     if named.is_empty() { "no rights".to_owned() } else { format!("{} access", named.join(", ")) }
 }
 
+fn shorten(text: String) -> String {
+    if text.chars().count() > MAX_LENGTH {
+        text.chars().take(MAX_LENGTH - 1).chain(['…']).collect()
+    } else {
+        text
+    }
+}
+
 impl Admin {
     /// Says what a call is about to change. Call it first: what is deleted has no name afterwards.
     pub(super) async fn change(&self, endpoint: Endpoint, call: &Call) -> Option<String> {
@@ -123,12 +134,34 @@ impl Admin {
         } else if let Some(sentence) = self.bucket_change(endpoint, call, &body).await {
             sentence
         } else {
-            self.cluster_change(endpoint, call, &body)
+            self.cluster_change(endpoint, &body)
         };
-        if sentence.chars().count() > MAX_LENGTH {
-            return Some(sentence.chars().take(MAX_LENGTH - 1).chain(['…']).collect());
-        }
-        Some(sentence)
+        Some(shorten(sentence))
+    }
+
+    /// Completes a description with the nodes on which the change succeeded, if the endpoint answers per node: such an
+    /// answer has status 200 even when every node failed. A change that succeeded nowhere is not recorded.
+    pub(super) fn with_outcome(
+        &self,
+        what: String,
+        call: &Call,
+        response: &Response<ResponseBody>,
+    ) -> Option<String> {
+        let ResponseBody::Full(body) = response.body() else { return Some(what) };
+        let Ok(PerNode::<IgnoredAny> { success, error }) = serde_json::from_slice(body) else {
+            return Some(what);
+        };
+        let first = *success.keys().next()?;
+        let nodes = if !error.is_empty() {
+            let failed: Vec<_> = error.keys().map(|node| self.name_of(*node)).collect();
+            let total = success.len() + error.len();
+            shorten(format!("{} of {total} nodes; it failed on {}", success.len(), failed.join(", ")))
+        } else if matches!(call.query.get("node"), None | Some("*")) {
+            "all nodes".to_owned()
+        } else {
+            format!("node {}", self.name_of(first))
+        };
+        Some(format!("{what} on {nodes}"))
     }
 
     async fn key_label(&self, id: &str) -> String {
@@ -235,12 +268,8 @@ impl Admin {
         format!("assign {node} to zone{}{}{tags}", quoted(&role["zone"]), capacity.unwrap_or_default())
     }
 
-    fn cluster_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> String {
+    fn cluster_change(&self, endpoint: Endpoint, body: &Value) -> String {
         use Endpoint as E;
-        let nodes = match call.query.get("node") {
-            None | Some("*") => "all nodes".to_owned(),
-            Some(node) => format!("node {}", self.node_label(node)),
-        };
         match endpoint {
             E::UpdateClusterLayout => {
                 let roles = body["roles"].as_array().into_iter().flatten().map(|role| self.role_change(role));
@@ -260,14 +289,14 @@ impl Admin {
                 format!("skipped dead nodes for layout version {}{risk}", body["version"])
             }
             E::LaunchRepairOperation => match body["repairType"]["scrub"].as_str() {
-                Some(command) => format!("told the scrub to {command} on {nodes}"),
-                None => format!("started the repair{} on {nodes}", quoted(&body["repairType"])),
+                Some(command) => format!("told the scrub to {command}"),
+                None => format!("started the repair{}", quoted(&body["repairType"])),
             },
             E::SetWorkerVariable => {
-                format!("set {} to {} on {nodes}", text(&body["variable"]), text(&body["value"]))
+                format!("set {} to {}", text(&body["variable"]), text(&body["value"]))
             }
-            E::CreateMetadataSnapshot => format!("took a metadata snapshot on {nodes}"),
-            E::RetryBlockResync => format!("retried failed blocks on {nodes}"),
+            E::CreateMetadataSnapshot => "took a metadata snapshot".to_owned(),
+            E::RetryBlockResync => "retried failed blocks".to_owned(),
             E::PurgeBlocks => format!("purged lost blocks{}", around(": ", body, "")),
             other => format!("called {}", other.name()),
         }

@@ -297,7 +297,7 @@ impl Admin {
         let call = Call { query, body, holder };
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
-        if let Some(what) = change {
+        if let Some(what) = change.and_then(|what| self.with_outcome(what, &call, &response)) {
             self.gateway.events.changed(&call.holder.name(), what);
         }
         if only_known {

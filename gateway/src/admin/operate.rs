@@ -203,7 +203,7 @@ impl Admin {
     pub(super) async fn retry_blocks(&self, call: &Call) -> Result<PerNode<Retried>, AdminError> {
         let RetryBlockResync { all, block_hashes } = call.json()?;
         if !all && block_hashes.is_empty() {
-            return Err(AdminError::bad("name blocks, or say `all`"));
+            return Err(AdminError::bad("no blocks were given: set `blockHashes`, or set `all` to true"));
         }
         let retry = wire::RetryBlocks { all, blocks: block_hashes };
         self.ask(call, retry, DEADLINE, |count| Retried { count }).await
@@ -215,6 +215,11 @@ impl Admin {
         let mut out = PurgedBlocks::default();
         for block in blocks {
             let info = self.ask(call, wire::ReadBlockInfo { block }, DEADLINE, |info| info).await?;
+            if info.success.is_empty() {
+                return Err(AdminError::unavailable(format!(
+                    "cannot purge block {block}: no storage node answered. Check `hayloft status`, then try again"
+                )));
+            }
             let references: BTreeMap<_, _> = info
                 .success
                 .into_values()
