@@ -28,19 +28,19 @@ const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.'
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error(
-        "`{0}` is not the address of an admin interface: write http://HOST:PORT (put TLS in front with a tunnel or a proxy on this machine)"
+        "`{0}` is not a valid admin API address: use http://HOST:PORT (for TLS, use a local tunnel or proxy)"
     )]
     Url(String),
     #[error("the admin token is not plain ASCII: check the file or variable it comes from")]
     Token,
     #[error(
-        "cannot reach the admin interface at {url}: {reason}. Is the gateway running? Name another with --admin-url"
+        "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url"
     )]
     Unreachable { url: String, reason: String },
-    #[error("the admin interface at {url} did not answer within {} s", TIMEOUT.as_secs())]
+    #[error("the admin API at {url} did not answer within {} s", TIMEOUT.as_secs())]
     Timeout { url: String },
     #[error(
-        "the admin token was refused: give the gateway's with --admin-token-file or HAYLOFT_ADMIN_TOKEN ({message})"
+        "the admin token was refused: pass a valid token with --admin-token-file or HAYLOFT_ADMIN_TOKEN ({message})"
     )]
     Forbidden { message: String },
     #[error(
@@ -49,11 +49,11 @@ pub enum ClientError {
     NoToken { reason: String },
     #[error("{message} ({code})")]
     Refused { status: StatusCode, code: String, message: String },
-    #[error(
-        "{url} answered {status} with something else than the admin interface would: is it the right port?"
-    )]
+    #[error("{url} answered {status} with a response that is not from the admin API: is it the right port?")]
     NotAdmin { url: String, status: StatusCode },
-    #[error("the answer to {endpoint} is not understood: {reason}. Is the gateway of another version?")]
+    #[error(
+        "cannot parse the response to {endpoint}: {reason}. Check that the gateway and this command are the same version"
+    )]
     Shape { endpoint: &'static str, reason: String },
 }
 
@@ -291,6 +291,6 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         drop(listener);
         let error = Client::new(&url, None).unwrap().health().await.unwrap_err().to_string();
-        assert!(error.contains("Is the gateway running?") && error.contains("refused"), "{error}");
+        assert!(error.contains("Check that the gateway is running") && error.contains("refused"), "{error}");
     }
 }

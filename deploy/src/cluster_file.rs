@@ -98,7 +98,7 @@ impl ClusterFile {
 
 /// Replaces the file at `path` in one step: a reader sees the old content or the new. Mode 0600.
 pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
-    let name = path.file_name().with_context(|| format!("{} is not a file's name", path.display()))?;
+    let name = path.file_name().with_context(|| format!("{} is not a valid file name", path.display()))?;
     let mut temporary = name.to_owned();
     temporary.push(format!(".{}.tmp", std::process::id()));
     let temporary = path.with_file_name(temporary);

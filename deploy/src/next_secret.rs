@@ -1,4 +1,4 @@
-//! `hayloft next-secret`: brings the file of the cluster's secret to the next of three steps towards another secret
+//! `hayloft rotate-secret`: advances the cluster secret's file by one of the three steps of a rotation
 //! (`common::config::RpcSecret`), and says what to do with it.
 
 use crate::cluster_file::write_private;
@@ -12,22 +12,24 @@ use std::path::Path;
 pub fn run(path: &Path) -> anyhow::Result<String> {
     let before = read_secret_file(path, false)?.parse::<RpcSecret>()?;
     let (after, step) = before.step(Env::real().random_bytes());
-    let file = std::fs::metadata(path).with_context(|| format!("cannot look at {}", path.display()))?;
+    let file = std::fs::metadata(path).with_context(|| format!("cannot access {}", path.display()))?;
     write_private(path, after.to_text().as_bytes())?;
     // Daemons may run as another user than who types this.
     chown(path, Some(file.uid()), Some(file.gid()))
         .and_then(|()| std::fs::set_permissions(path, file.permissions()))
-        .with_context(|| format!("{} can't be given to its owner again: do that by hand", path.display()))?;
+        .with_context(|| {
+            format!("cannot restore the owner and mode of {}: set them manually", path.display())
+        })?;
     let path = path.display();
     let mut said = format!(
-        "Step {step} of 3 is in {path}.\n\
-         Copy it to every storage node and gateway of the cluster, and restart them one after the other.\n"
+        "Step {step} of 3 written to {path}.\n\
+         Copy it to every storage node and gateway of the cluster, and restart them one at a time.\n"
     );
     said += match step {
-        1 | 2 => "When `hayloft status` shows all of them again, run this once more.\n",
+        1 | 2 => "When `hayloft status` shows that all are up, run this command again.\n",
         _ => {
-            "When all have restarted, the old secret opens nothing any more. If somebody else had it, he could read all other\n\
-             secrets too: replace the admin tokens and the S3 keys.\n"
+            "Once all have restarted, the old secret is no longer accepted. If it was leaked, it also exposed all other\n\
+             secrets: replace the admin tokens and the S3 keys.\n"
         }
     };
     Ok(said)

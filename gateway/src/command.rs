@@ -34,7 +34,7 @@ fn allow_many_connections() {
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: limit.maximum, maximum: limit.maximum };
     if let Err(error) = setrlimit(Resource::Nofile, all) {
-        eprintln!("{NAME}: the limit of open files stays at {:?}: {error}", limit.current);
+        eprintln!("{NAME}: cannot raise the open file limit from {:?}: {error}", limit.current);
     }
 }
 

@@ -161,6 +161,16 @@ def test_a_capital_m_is_not_taken_for_minutes(cluster: Cluster, name: str) -> No
     text(cluster, "layout", "wait", "--timeout", "1M")
 
 
+@pytest.mark.parametrize(
+    ("parent", "new", "old"),
+    [([], "rotate-secret", "next-secret"), (["layout"], "init", "first"), (["storage"], "force-new-cluster", "go-on-alone")],
+)
+def test_released_command_names_are_hidden_aliases(cluster: Cluster, parent: list[str], new: str, old: str) -> None:
+    listed = [line.split()[0] for line in text(cluster, *parent, "--help").splitlines() if line.strip()]
+    assert new in listed and old not in listed
+    assert text(cluster, *parent, old, "--help") == text(cluster, *parent, new, "--help")
+
+
 def test_admin_tokens(cluster: Cluster, name: str) -> None:
     secret = text(cluster, "token", "create", name, "--scope", "ListKeys,Metrics", "--expires-in", "12h", "-q").strip()
     assert [call(cluster, path, token=secret)[0] for path in ("ListKeys", "ListBuckets")] == [200, 403]

@@ -10,6 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 from conftest import BIN, Cluster, wait_for
 from load import Load
+from test_commands import refusal, text
 
 RECORD = {"Bucket": "records", "Key": "ledger"}
 
@@ -23,6 +24,17 @@ def programs_of(release: str) -> pathlib.Path:
     version = subprocess.run([programs / "hayloft", "--version"], capture_output=True, text=True, check=True).stdout
     assert f" {release}." in version, f"{variable} holds {version}"
     return programs
+
+
+def test_an_old_gateway_does_not_make_a_bucket_look_private(own_cluster: Cluster) -> None:
+    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
+    cluster = own_cluster.start(programs=programs_of("0.2"))
+    cluster.ctl("bucket", "publish", "dev")
+    for command in (["bucket", "list"], ["bucket", "info", "dev"], ["key", "info", cluster.s3["access_key"]]):
+        assert "unknown: the gateway is too old" in text(cluster, *command)
+    cluster.ctl("bucket", "create", "safe", "--protect", "4w")
+    rule = '{"Rule": [{"Status": "Enabled", "Filter": {}, "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}]}'
+    assert "from 28d to 1d" in refusal(cluster, "bucket", "set", "safe", "lifecycle", rule)
 
 
 def replace_all(cluster: Cluster, programs: pathlib.Path = BIN) -> None:

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The name of this daemon as a program of its own.
 pub const NAME: &str = "hayloft-storage";
 
-/// The Hayloft storage daemon: keeps metadata and blocks on the disks of one machine.
+/// The Hayloft storage daemon: stores metadata and blocks on the disks of one machine.
 #[derive(Parser, Debug)]
 #[command(version)]
 pub struct Arguments {
@@ -28,7 +28,7 @@ pub struct Arguments {
     /// Validate the configuration and its directories, then exit: 0 if it is valid. Starts and changes nothing.
     #[arg(long, conflicts_with = "print_node_id")]
     check: bool,
-    /// Print this node's id (made at the first start) and exit.
+    /// Print this node's id (generated at the first start) and exit.
     #[arg(long)]
     print_node_id: bool,
     /// For tests: pretend that the wall clock is off by this many milliseconds.
@@ -38,22 +38,23 @@ pub struct Arguments {
     command: Option<Command>,
 }
 
-/// For a node that is stopped.
+/// Commands for a stopped node.
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Rebuild the index of blocks from what lies on the data disks alone. May be interrupted and run again. The next
-    /// start compares blocks with references, and lets go what nothing refers to.
+    /// Rebuild the block index by scanning the data disks. It is safe to interrupt and run again. At its next start, the
+    /// node deletes blocks that nothing references.
     RebuildIndex,
-    /// Take the empty directory at PATH for a new disk, though this node knew another one there. The blocks of that one
-    /// are fetched from other nodes. Or take over the directory of another node that is gone for good, with its blocks.
+    /// Accept a replacement disk at PATH. If it is empty, the old disk's blocks are fetched from other nodes. If it comes
+    /// from a node that is permanently gone, this node adopts it with its blocks.
     AcceptDisk {
-        /// As it stands in `data_dir`.
+        /// The disk's path, as written in `data_dir`.
         path: PathBuf,
     },
-    /// Go on without all other nodes of the cluster, when too few are left to agree on anything and the rest will never come
-    /// back. What only they had is lost. A node that comes back all the same must start empty.
-    GoOnAlone {
-        /// Do it.
+    /// Make this node a cluster of its own, after a majority of nodes is permanently lost. Data that only the other nodes
+    /// held is lost. Any of them that returns must be wiped before it starts.
+    #[command(alias = "go-on-alone")]
+    ForceNewCluster {
+        /// Confirm that all other nodes are removed permanently.
         #[arg(long)]
         yes: bool,
     },
@@ -90,7 +91,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
             }
             Some(Command::RebuildIndex) => rebuild_index(&config, &env).await,
             Some(Command::AcceptDisk { path }) => accept_disk(&config, path),
-            Some(Command::GoOnAlone { yes }) => go_on_alone(&config, &env, *yes).await,
+            Some(Command::ForceNewCluster { yes }) => force_new_cluster(&config, &env, *yes).await,
         };
         telemetry.shutdown(&env).await;
         result
@@ -111,25 +112,27 @@ fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
 }
 
 async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {
-    println!("Reading all data disks; this takes as long as reading all packed blocks does.");
+    println!("Scanning all data disks. This reads every packed block and can take a long time.");
     let mut progress = |so_far: &Rebuilt| println!("  {} blocks, {} bytes", so_far.blocks, so_far.bytes);
     let found = daemon::rebuild_index(config, env, &mut progress).await?;
     println!("Found {} blocks, {} bytes.", found.blocks, found.bytes);
-    println!("{} were found more than once (released or moved, and not compacted yet).", found.duplicates);
-    println!("{} places hold bytes that are no block.", found.damaged);
+    println!("{} blocks were duplicates (deleted or moved, but not yet compacted).", found.duplicates);
+    println!("{} regions are corrupt and hold no valid block.", found.damaged);
     println!("{} entries of the old index were replaced.", found.dropped);
     Ok(())
 }
 
-async fn go_on_alone(config: &StorageConfig, env: &Env, yes: bool) -> anyhow::Result<()> {
+async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyhow::Result<()> {
     anyhow::ensure!(
         yes,
-        "this would give up all other nodes for good: repeat the command with --yes to do it"
+        "this would permanently remove all other nodes from the cluster: repeat the command with --yes to do it"
     );
     let (version, lacking) = daemon::go_on_alone(config, env).await?;
-    println!("This node is the whole cluster now (layout version {version}). Start it.");
+    println!(
+        "This node is now the cluster's only member (layout version {version}). Start it to resume service."
+    );
     if lacking > 0 {
-        println!("It had no copy of {lacking} partitions: what was there is lost.");
+        println!("The data in {lacking} partitions is lost, because this node had no copy of them.");
     }
     Ok(())
 }
@@ -138,10 +141,10 @@ fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<()> {
     let path_shown = path.display();
     match daemon::accept_disk(config, path)? {
         Accepted::Forgotten(was) => println!(
-            "{path_shown} is no longer known as disk {was}. The next start takes it for a new disk, if it is empty."
+            "{path_shown} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
         ),
         Accepted::Adopted(was) => println!(
-            "{path_shown} belonged to node {was} and is this node's now. The next start finds its blocks."
+            "{path_shown} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
         ),
     }
     Ok(())

@@ -17,7 +17,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Runs the nodes and gateways of a Hayloft cluster, and operates it through the admin interface of any gateway
+/// Runs the nodes and gateways of a Hayloft cluster, and operates it through the admin API of any gateway
 #[derive(Parser, Debug)]
 #[command(
     name = "hayloft",
@@ -37,30 +37,31 @@ struct Cli {
 enum Command {
     #[command(flatten)]
     Ctl(ctl::Command),
-    /// Read and write items of the key-value interface: speaks K2V, not the admin interface
+    /// Read and write key-value items (uses the K2V API and an access key)
     K2v(k2v::K2vOptions),
-    /// Run a storage node: keeps metadata and blocks on the disks of this machine
+    /// Run a storage node: stores metadata and blocks on the disks of this machine
     Storage(storage::Arguments),
     /// Run a gateway: serves S3 and K2V from the storage nodes of a cluster
     Gateway(gateway::Arguments),
-    /// Run a whole cluster on this machine, for trying out and for tests
+    /// Run a whole cluster on this machine, for evaluation and testing
     Dev(dev::Options),
-    /// Take a node, a disk or a site away on purpose, measure, bring it back, and write a page about it
+    /// Run a failure drill: take a node, disk or zone offline, measure the effect, restore it, and write a report
     #[command(
         after_help = "Examples:\n  hayloft drill node nas --take 'ssh nas sudo systemctl stop hayloft-storage' \\\n      \
         --bring 'ssh nas sudo systemctl start hayloft-storage' --yes\n  hayloft --cluster cluster.json drill zone zone2 --yes"
     )]
     Drill(drill::Options),
-    /// Begin or go on to change the secret that makes machines members of the cluster: three steps, no pause
-    NextSecret {
+    /// Rotate the cluster secret without downtime; run it once for each of the three steps
+    #[command(alias = "next-secret")]
+    RotateSecret {
         /// The file that `rpc_secret_file` names
         #[arg(default_value = "/etc/hayloft/rpc_secret")]
         file: PathBuf,
     },
-    /// Locks with fencing numbers, kept in objects: speaks S3, not the admin interface
+    /// Distributed locks with fencing tokens, stored as objects (uses the S3 API and an access key)
     #[command(subcommand)]
     Lock(lock::LockCommand),
-    /// Print the completions of this command for a shell
+    /// Print a shell completion script
     Completions {
         /// Such as bash, zsh or fish
         shell: clap_complete::Shell,
@@ -91,7 +92,7 @@ fn main() -> ExitCode {
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(locked(&cli.connection, command)),
         Command::Completions { shell } => manual::completions(*shell),
-        Command::NextSecret { file } => next_secret::run(file).map(|said| print!("{said}")),
+        Command::RotateSecret { file } => next_secret::run(file).map(|said| print!("{said}")),
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
         Command::Dev(options) => wait(dev::run(options)),
@@ -217,6 +218,10 @@ mod tests {
             "gateway -c g.toml --clock-offset-ms=-5000",
             "health --admin-url http://127.0.0.1:3905",
             "next-secret",
+            "rotate-secret",
+            "layout init --nodes 3",
+            "storage force-new-cluster --yes",
+            "storage go-on-alone --yes",
             "next-secret /run/secrets/rpc_secret",
             "completions bash",
             "manual /tmp",

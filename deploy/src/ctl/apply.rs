@@ -9,7 +9,9 @@ use std::time::Duration;
 
 pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     match parse_size(text) {
-        Ok(0) => Err("a node without space has no role: use `hayloft layout remove`".into()),
+        Ok(0) => {
+            Err("the capacity must be greater than 0: to remove a node, use `hayloft layout remove`".into())
+        }
         Ok(size) => Ok(size),
         Err(error) => Err(error.to_string()),
     }
@@ -42,10 +44,10 @@ fn outcome(applied: &AppliedLayout) -> &'static str {
     match applied.state {
         AppliedState::InForce => "The layout is applied.\n",
         AppliedState::Moving => {
-            "The layout is applied and data moves to it, while reads and writes go on. To follow: hayloft layout wait\n"
+            "The layout is applied. Data is moving in the background, and reads and writes continue. To watch progress: hayloft layout wait\n"
         }
         AppliedState::Queued => {
-            "The layout is applied and follows when the change under way is over. To follow: hayloft layout wait\n"
+            "The layout is applied and queued behind the change in progress. To watch progress: hayloft layout wait\n"
         }
     }
 }

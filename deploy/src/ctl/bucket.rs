@@ -32,78 +32,78 @@ pub enum BucketCommand {
     },
     /// Create a bucket
     Create {
-        /// Its name, the same for all keys
+        /// Global name of the bucket
         name: String,
         /// For backups: keep deleted and overwritten data restorable for this time, such as 30d or 4w; also creates a key
         #[arg(long, value_name = "TIME", value_parser = protect::days)]
         protect: Option<u32>,
     },
-    /// Make objects what they were at a moment, where versions are kept
-    #[command(long_about = "Make objects what they were at a moment, where versions are kept.\n\n\
-        Each comes back as a new version, without its data being copied. Nothing that is kept is touched, so a restore can itself \
-        be taken back. Objects that came later stay, unless --exact is given.")]
+    /// Restore a versioned bucket to a point in time
+    #[command(long_about = "Restore a versioned bucket to a point in time.\n\n\
+        Each object is restored as a new version, without copying its data. Existing versions are kept, so a restore can \
+        be undone. Objects created later are kept, unless --exact is given.")]
     Restore(RestoreOptions),
-    /// Keep a bucket as it is now, under a name; at once, whatever its size
+    /// Create and manage named snapshots of a versioned bucket; no data is copied
     Snapshot(SnapshotOptions),
-    /// Fill a bucket from another S3 store while it is in use
+    /// Migrate a bucket from another S3 store while it is in use
     #[command(subcommand)]
     Origin(OriginCommand),
-    /// Make a bucket of another S3 store equal to one here: the way back
+    /// Export a bucket to another S3 store, for example to roll back a migration
     Export(ExportOptions),
     /// Delete an empty bucket
     Delete {
         /// Name or id of the bucket
         bucket: String,
-        /// Do it
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
     },
-    /// Give a bucket one more name
+    /// Add an alias to a bucket
     Alias {
         /// Name or id of the bucket
         bucket: String,
-        /// The name
+        /// The alias
         name: String,
-        /// Only this key sees the name
+        /// Create a local alias, visible only to this key
         #[arg(long, value_name = "KEY")]
         local: Option<String>,
     },
-    /// Take a name from a bucket
+    /// Remove an alias from a bucket
     Unalias {
-        /// The name
+        /// The alias
         name: String,
-        /// A name that only this key sees
+        /// Remove a local alias of this key
         #[arg(long, value_name = "KEY")]
         local: Option<String>,
     },
     /// Enable monotonic reads: a read never returns older data than an earlier one
     #[command(
         long_about = "Enable monotonic reads: a read never returns older data than an earlier one.\n\n\
-        Off by default: a read shows every write that was answered before it began, but a write that failed, or is \
-        still under way, may be seen by one read and missed by the next. On: a read on whose result the nodes differ \
-        first makes it last on a write quorum, which costs a round trip, and fails when that can't be done. With an \
-        even number of copies, or while the layout changes, every read costs it. Every gateway follows within a \
+        When off (the default), a read sees every write acknowledged before it began, but a write that failed or is \
+        still in progress may be seen by one read and missed by the next. When on, a read that finds replicas in disagreement \
+        first writes its result to a quorum. This costs a round trip, and the read fails if there is no quorum. With an \
+        even number of copies, or while the layout changes, every read pays this cost. All gateways apply the change within a \
         minute."
     )]
     SetMonotonicReads {
         /// Name or id of the bucket
         bucket: String,
-        /// Whether they are on
+        /// Enable or disable monotonic reads
         switch: Switch,
     },
-    /// Limit what a bucket may hold
-    #[command(long_about = "Limit what a bucket may hold.\n\n\
-        S3 objects and K2V items count alike, with the bytes of both; parts of unfinished uploads may take as many bytes \
-        again. Writes that would go beyond are refused with 403 QuotaExceeded; deletions, and writes that replace something \
-        at least as large, never are. What is there stays when a limit is set below it. Several gateways that write \
-        at the same time may go a little beyond. Every gateway follows within a minute.")]
+    /// Set a bucket's size and object quotas
+    #[command(long_about = "Set a bucket's size and object quotas.\n\n\
+        Both S3 objects and K2V items count. Parts of unfinished uploads have a separate allowance of the same \
+        size. Writes that would exceed a quota fail with 403 QuotaExceeded. Deletions, and writes that replace something \
+        at least as large, are always allowed. Lowering a quota deletes nothing. Gateways that write \
+        at the same time may exceed a quota slightly. All gateways apply the change within a minute.")]
     SetQuotas {
         /// Name or id of the bucket
         bucket: String,
-        /// Most bytes, such as 10GiB, or `none`; left out: stays as it is
+        /// Maximum size, such as 10GiB, or `none` [default: unchanged]
         #[arg(long, value_name = "SIZE", value_parser = max_size, required_unless_present = "max_objects")]
         max_size: Option<Limit>,
-        /// Most objects and items, or `none`; left out: stays as it is
+        /// Maximum number of objects and K2V items, or `none` [default: unchanged]
         #[arg(long, value_name = "NUMBER", value_parser = max_objects)]
         max_objects: Option<Limit>,
     },
@@ -138,28 +138,28 @@ pub enum BucketCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Let everybody read a bucket's objects, without a key
-    #[command(long_about = "Let everybody read a bucket's objects, without a key.\n\n\
-        The bucket's policy gets a statement that says so, in place of an earlier one of this command; other statements stay. \
-        Links are then http://GATEWAY/BUCKET/OBJECT.")]
+    /// Make a bucket public: allow anonymous reads of its objects
+    #[command(long_about = "Make a bucket public: allow anonymous reads of its objects.\n\n\
+        This adds a statement to the bucket policy, replacing the one from an earlier `publish`. Other statements are kept. \
+        Objects are then available at http://GATEWAY/BUCKET/OBJECT.")]
     Publish {
         /// Name or id of the bucket
         bucket: String,
-        /// Only objects whose keys begin so
+        /// Publish only objects with this key prefix
         #[arg(long, default_value = "")]
         prefix: String,
-        /// Let everybody list them, too
+        /// Also allow anonymous listing
         #[arg(long)]
         list: bool,
     },
-    /// Take back what `publish` gave
+    /// Remove the anonymous access that `publish` granted
     Unpublish {
         /// Name or id of the bucket
         bucket: String,
     },
-    /// Give a key rights on a bucket
+    /// Grant a key access to a bucket
     Allow(Rights),
-    /// Take rights on a bucket from a key
+    /// Revoke a key's access to a bucket
     Deny(Rights),
 }
 
@@ -180,7 +180,7 @@ fn max_size(text: &str) -> Result<Limit, String> {
 }
 
 fn max_objects(text: &str) -> Result<Limit, String> {
-    limit(text, |text| text.parse().map_err(|_| "not a number, nor `none`".to_owned()))
+    limit(text, |text| text.parse().map_err(|_| "expected a number or `none`".to_owned()))
 }
 
 /// Rights of a key on a bucket.
@@ -197,7 +197,7 @@ pub struct Rights {
     /// Write and delete objects
     #[arg(long)]
     write: bool,
-    /// Write objects, but none over another
+    /// Write new objects, but never overwrite one
     #[arg(long)]
     create: bool,
     /// Change the bucket's settings and delete it
@@ -323,10 +323,12 @@ async fn change_policy(
     change: impl FnOnce(Option<&Value>, &str) -> Result<Option<Value>, serde_json::Error>,
 ) -> anyhow::Result<(Value, BucketInfo)> {
     let Some(name) = bucket.global_aliases.first() else {
-        anyhow::bail!("the bucket has no name that everybody knows: give it one with `hayloft bucket alias`");
+        anyhow::bail!(
+            "the bucket has no global name, which a policy needs: add one with `hayloft bucket alias`"
+        );
     };
     let policy = change(bucket.settings.get("policy"), name);
-    let policy = policy.context("the bucket's policy can't be read")?.unwrap_or_default();
+    let policy = policy.context("cannot parse the bucket's policy")?.unwrap_or_default();
     setting::put(client, bucket, "policy", policy).await
 }
 
@@ -336,7 +338,7 @@ async fn local_bucket(client: &Client, key: &str, name: &str) -> anyhow::Result<
     let Some(bucket) =
         key.buckets.iter().find(|bucket| bucket.local_aliases.iter().any(|alias| alias == name))
     else {
-        anyhow::bail!("key {} has no name `{name}` of its own: see `hayloft key info`", key.access_key_id);
+        anyhow::bail!("key {} has no local alias `{name}`: see `hayloft key info`", key.access_key_id);
     };
     let id = bucket.id.to_string();
     let json = client.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;

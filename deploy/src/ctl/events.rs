@@ -13,10 +13,10 @@ const PAGE: usize = 1000;
 /// Which events are shown, the newest last.
 #[derive(Args, Debug)]
 pub struct EventOptions {
-    /// How many
+    /// Maximum number of events to show
     #[arg(short = 'n', long, default_value_t = 50)]
     limit: usize,
-    /// Only those with this text
+    /// Show only events that contain this text
     #[arg(long, value_name = "TEXT", default_value = "")]
     with: String,
 }

@@ -63,10 +63,23 @@ pub(super) async fn require_exact_node(client: &Client, text: &str) -> anyhow::R
     if text.len() >= MIN_ID_DIGITS || !is_hex(text) {
         return Ok(());
     }
-    let (layout, status) = super::layout::known_nodes(client).await?;
+    let (layout, status) = known_nodes(client).await?;
     let id = find_node(text, &layout, &status)?;
     let hostname = hostname(id, &status).map(|name| name.to_ascii_lowercase());
     require_exact("node", &text.to_ascii_lowercase(), &id.to_string(), hostname.as_slice())
+}
+
+pub(super) async fn get_layout(client: &Client) -> anyhow::Result<(Value, ClusterLayout)> {
+    let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
+    let layout = read(Endpoint::GetClusterLayout, &json)?;
+    Ok((json, layout))
+}
+
+/// The layout, and the ids that a prefix may mean.
+pub(super) async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
+    let (_, layout) = get_layout(client).await?;
+    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
+    Ok((layout, read(Endpoint::GetClusterStatus, &json)?))
 }
 
 /// The only node among `known` whose id starts with `prefix`; a full id need not be known.
@@ -84,7 +97,7 @@ fn resolve_node(prefix: &str, known: &[NodeId]) -> anyhow::Result<NodeId> {
         [id] => Ok(*id),
         several => {
             let ids: Vec<_> = several.iter().map(|id| id.to_string()[..16].to_owned()).collect();
-            anyhow::bail!("`{prefix}` could be any of {}: give more digits", ids.join(", "))
+            anyhow::bail!("`{prefix}` is ambiguous: it matches {}. Give more digits", ids.join(", "))
         }
     }
 }

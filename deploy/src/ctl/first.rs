@@ -1,4 +1,4 @@
-//! `hayloft layout first`: the first layout of a new cluster in one step, for scripts and platforms that start it.
+//! `hayloft layout init`: the first layout of a new cluster in one step, for scripts and platforms that start it.
 
 use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
 use super::report::Report;
@@ -15,19 +15,19 @@ use std::time::Duration;
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What the nodes of a new cluster are to be.
+/// Options of `hayloft layout init`.
 #[derive(Args, Debug)]
 pub struct First {
-    /// Storage nodes to wait for. All that are up get a role
+    /// Number of storage nodes to wait for. Every node that is up gets a role
     #[arg(long, value_name = "N")]
     nodes: usize,
-    /// Space that each offers for data, such as 500G or 2TiB [default: the free space on its data disks]
+    /// Capacity of each node, such as 500G or 2TiB [default: the free space on its data disks]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
-    /// The zone of all [default: each node is a zone, named by its host]
+    /// Zone for all nodes [default: one zone per node, named after its host]
     #[arg(short, long)]
     zone: Option<String>,
-    /// Copies of each datum: 1, 2, 3 or 5 [default: 3, or as many as there are nodes if less]
+    /// Number of copies: 1, 2, 3 or 5 [default: 3, or the number of nodes if fewer]
     #[arg(long, value_name = "N")]
     replication_factor: Option<usize>,
     /// Give up after this time
@@ -50,11 +50,12 @@ pub(super) async fn run(client: &Client, first: &First) -> anyhow::Result<Report
         }
     };
     let Ok(status) = tokio::time::timeout(first.timeout, seen).await else {
-        anyhow::bail!("waited {} for the nodes: {last}", format_duration(first.timeout));
+        anyhow::bail!("timed out after {} waiting for the nodes: {last}", format_duration(first.timeout));
     };
     if status.layout_version > 0 {
         let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
-        let text = format!("The cluster has a layout: version {} stays.\n", status.layout_version);
+        let text =
+            format!("The cluster already has a layout: version {} stays unchanged.\n", status.layout_version);
         return Ok(Report::new(json, text));
     }
     client.post(Endpoint::UpdateClusterLayout, &[], &update(first, up(&status))?).await?;

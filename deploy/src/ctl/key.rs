@@ -28,11 +28,11 @@ pub enum KeyCommand {
         #[arg(long)]
         show_secret: bool,
     },
-    /// Create a key; its secret is shown
+    /// Create a key and print its secret
     Create {
-        /// Name, for people
+        /// Display name of the key
         name: String,
-        /// It may create buckets
+        /// Allow the key to create buckets
         #[arg(long)]
         allow_create_bucket: bool,
         /// Expire after this time, such as 12h or 30d; a bare number is days [default: never]
@@ -58,24 +58,24 @@ pub enum KeyCommand {
     Delete {
         /// Id or name of the key
         key: String,
-        /// Do it
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
     },
-    /// Take over a key that was made elsewhere
+    /// Import an existing access key, such as one from another S3 store
     Import {
-        /// Its id
+        /// The access key id
         id: String,
-        /// Its secret; others on this machine can see it here: leave it out to write it on standard input
+        /// The secret key. Other users can see it in the process list; omit it to read it from standard input
         secret: Option<String>,
-        /// Name, for people
+        /// Display name of the key
         #[arg(short, long)]
         name: Option<String>,
         /// Accepted for scripts; changes nothing
         #[arg(long, hide = true)]
         yes: bool,
     },
-    /// Allow a key to do things that no bucket grants
+    /// Grant a key a cluster-wide permission
     Allow {
         /// Id or name of the key
         key: String,
@@ -83,7 +83,7 @@ pub enum KeyCommand {
         #[arg(long, required = true)]
         create_bucket: bool,
     },
-    /// Take away what `allow` gave
+    /// Revoke a cluster-wide permission from a key
     Deny {
         /// Id or name of the key
         key: String,
@@ -192,7 +192,7 @@ fn read_secret() -> anyhow::Result<String> {
     }
     std::io::stdin().read_line(&mut line).context("cannot read the secret from standard input")?;
     let secret = line.trim_start_matches('\u{feff}').trim();
-    anyhow::ensure!(!secret.is_empty(), "no secret was given: write it on standard input");
+    anyhow::ensure!(!secret.is_empty(), "no secret was given: pass it on standard input");
     Ok(secret.to_owned())
 }
 

@@ -1,7 +1,7 @@
 //! `hayloft layout`: stage changes, look at what they would do, apply them.
 
 use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
-use super::find::{confirm, find_node};
+use super::find::{confirm, find_node, get_layout, known_nodes};
 use super::first::{self, First};
 use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged, show_warnings};
 use super::progress;
@@ -19,14 +19,14 @@ use std::time::Duration;
 /// Commands about the layout.
 #[derive(Subcommand, Debug)]
 pub enum LayoutCommand {
-    /// Give a new cluster its first layout in one step: waits for its storage nodes, then applies. One that has a layout
-    /// keeps it
-    First(First),
-    /// Stage a role for nodes: their zone, capacity and tags. What is left out stays as it is
+    /// Initialize a new cluster: wait for its storage nodes, then apply a first layout. Does nothing if a layout exists
+    #[command(alias = "first")]
+    Init(First),
+    /// Stage a role for nodes: their zone, capacity and tags. Omitted values are unchanged
     Assign(Assign),
-    /// Stage the removal of nodes: what they hold moves to the others when it is applied
+    /// Stage the removal of nodes: their data moves to other nodes when the change is applied
     Remove {
-        /// Host names or ids of nodes, or unique beginnings of ids
+        /// Host names or ids of nodes, or unique id prefixes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
@@ -34,34 +34,34 @@ pub enum LayoutCommand {
     Config(Config),
     /// Show roles, staged changes, and what applying them would do
     Show,
-    /// Apply the staged changes: data starts to move, while reads and writes go on. During a change they queue
+    /// Apply the staged changes: data moves while reads and writes continue. Queued if another change is in progress
     Apply {
-        /// Version that the new layout will have, as `hayloft layout show` tells: proof that you have seen what
-        /// is replaced. Without it nothing is applied; the outcome is computed and shown
+        /// Version of the new layout, as printed by `hayloft layout show`; it guards against concurrent changes.
+        /// Without it, the command only shows a preview
         #[arg(long, value_name = "N")]
         version: Option<u64>,
     },
-    /// Drop the staged changes. What was applied is undone by staging the former roles and applying those
+    /// Discard the staged changes. To undo an applied change, stage and apply the previous roles
     Revert {
-        /// Do it
+        /// Confirm discarding the changes
         #[arg(long)]
         yes: bool,
     },
-    /// Show the versions that are alive, and what a change under way waits for, node by node
+    /// Show the active layout versions, and each node's progress in the current change
     History,
-    /// Wait until no change is under way and none is queued, showing progress
+    /// Wait until all layout changes have finished, showing progress
     Wait {
-        /// Give up (with a failure) after this time, such as 30s or 2h; the change goes on
+        /// Fail after this time, such as 30s or 2h; the layout change continues
         #[arg(long, value_parser = parse_timeout, value_name = "TIME")]
         timeout: Option<Duration>,
     },
-    /// Let a change go on without the nodes that can't be reached now and are not expected back
+    /// Continue a layout change without unreachable nodes that will not return
     SkipDeadNodes {
-        /// Version that is being moved to, as `hayloft layout history` tells
+        /// Target version of the change, as printed by `hayloft layout history`
         #[arg(long, value_name = "N")]
         version: u64,
-        /// Go on even if acknowledged writes may be lost: when so many copies of a partition are missing that the
-        /// others may not have seen every write
+        /// Continue even if acknowledged writes may be lost, because the remaining copies of a partition may not have
+        /// every write
         #[arg(long)]
         allow_missing_data: bool,
     },
@@ -70,19 +70,19 @@ pub enum LayoutCommand {
 /// A role for nodes.
 #[derive(Args, Debug)]
 pub struct Assign {
-    /// Host names or ids of nodes, or unique beginnings of ids
+    /// Host names or ids of nodes, or unique id prefixes
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
-    /// Zone (site) where they stand: nodes of one zone may fail together
+    /// Zone (site) of the nodes: a group of nodes that may fail together
     #[arg(short, long)]
     zone: Option<String>,
-    /// Space that they offer for data, such as 500G or 2TiB [default for a new node: the free space on its data disks]
+    /// Capacity of each node, such as 500G or 2TiB [default for a new node: the free space on its data disks]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
-    /// Text for people, shown in tables; may be repeated
+    /// Free-form label, shown in tables; may be repeated
     #[arg(short, long = "tag", value_name = "TAG")]
     tags: Vec<String>,
-    /// A node that they replace: it is removed in the same step; may be repeated
+    /// A node to remove in the same change; may be repeated
     #[arg(long, value_name = "NODE")]
     replace: Vec<String>,
 }
@@ -91,13 +91,13 @@ pub struct Assign {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct Config {
-    /// In how many zones the copies of each datum must lie: a number, or `maximum` for as many as possible
+    /// Minimum number of zones that hold a copy of each object: a number, or `maximum` for as many as possible
     #[arg(short = 'r', long, value_parser = parse_redundancy, value_name = "N")]
     zone_redundancy: Option<ZoneRedundancy>,
-    /// Copies of each datum: 1, 2, 3 or 5
+    /// Number of copies: 1, 2, 3 or 5
     #[arg(long, value_name = "N")]
     replication_factor: Option<usize>,
-    /// Partitions, as a power of two; only before the first layout is applied
+    /// Number of partitions, as a power of two; only before the first layout is applied
     #[arg(long, value_name = "BITS")]
     partition_bits: Option<u8>,
 }
@@ -112,7 +112,7 @@ fn parse_redundancy(text: &str) -> Result<ZoneRedundancy, String> {
 
 pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Result<Report> {
     match command {
-        LayoutCommand::First(options) => first::run(client, options).await,
+        LayoutCommand::Init(options) => first::run(client, options).await,
         LayoutCommand::Assign(assign) => {
             let (layout, status) = known_nodes(client).await?;
             let update =
@@ -137,10 +137,13 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
         LayoutCommand::Apply { version: Some(version) } => apply(client, *version).await,
         LayoutCommand::Apply { version: None } => preview_only(client).await,
         LayoutCommand::Revert { yes } => {
-            confirm(*yes, "drop all staged changes")?;
+            confirm(*yes, "discard all staged changes")?;
             let json = client.post(Endpoint::RevertClusterLayout, &[], &json!({})).await?;
             let layout: ClusterLayout = read(Endpoint::RevertClusterLayout, &json)?;
-            Ok(Report::new(json, format!("No changes are staged; version {} stays.\n", layout.version)))
+            Ok(Report::new(
+                json,
+                format!("No changes are staged. The layout remains at version {}.\n", layout.version),
+            ))
         }
         LayoutCommand::History => progress::history(client).await,
         LayoutCommand::Wait { timeout } => progress::wait(client, *timeout).await,
@@ -151,19 +154,6 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
             Ok(Report::new(json, lines(&skipped.message)))
         }
     }
-}
-
-pub(super) async fn get_layout(client: &Client) -> anyhow::Result<(Value, ClusterLayout)> {
-    let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
-    let layout = read(Endpoint::GetClusterLayout, &json)?;
-    Ok((json, layout))
-}
-
-/// The layout, and the ids that a prefix may mean.
-pub(super) async fn known_nodes(client: &Client) -> anyhow::Result<(ClusterLayout, ClusterStatus)> {
-    let (_, layout) = get_layout(client).await?;
-    let json = client.get(Endpoint::GetClusterStatus, &[]).await?;
-    Ok((layout, read(Endpoint::GetClusterStatus, &json)?))
 }
 
 /// The role that a node would have if the staged changes were applied.
@@ -260,7 +250,7 @@ async fn preview_only(client: &Client) -> anyhow::Result<Report> {
     let text = show_staged(&layout) + "\n" + &show_preview(&preview, layout.version);
     let refusal = match preview {
         LayoutPreview::Impossible { .. } => {
-            "nothing was applied: the staged changes give no layout".to_owned()
+            "nothing was applied: the staged changes do not produce a valid layout".to_owned()
         }
         LayoutPreview::Possible { .. } => format!(
             "nothing was applied: if this is what you want, run `hayloft layout apply --version {}`",

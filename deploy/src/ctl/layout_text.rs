@@ -100,11 +100,11 @@ pub(super) fn show_preview(preview: &LayoutPreview, version: u64) -> String {
     match preview {
         LayoutPreview::Impossible { error } => {
             format!(
-                "These changes cannot be applied:\n  {error}\nStage others, or drop them with `hayloft layout revert --yes`.\n"
+                "These changes cannot be applied:\n  {error}\nStage different changes, or discard these with `hayloft layout revert --yes`.\n"
             )
         }
         LayoutPreview::Possible { message, new_layout, .. } => format!(
-            "If applied:\n{}\n{}{}\nTo apply: hayloft layout apply --version {}\nTo drop:  hayloft layout revert --yes\n",
+            "If applied:\n{}\n{}{}\nTo apply: hayloft layout apply --version {}\nTo discard: hayloft layout revert --yes\n",
             lines(message),
             show_current(new_layout),
             show_warnings(&new_layout.warnings),

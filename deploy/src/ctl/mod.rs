@@ -43,21 +43,21 @@ const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 /// How to reach the cluster.
 #[derive(Args, Debug, Default)]
 pub struct Connection {
-    /// Admin interface of a gateway, as http://HOST:PORT [env: HAYLOFT_ADMIN_URL] [default:
+    /// Admin API of a gateway, as http://HOST:PORT [env: HAYLOFT_ADMIN_URL] [default:
     /// http://127.0.0.1:3903]
     #[arg(long, global = true, value_name = "URL")]
     pub admin_url: Option<String>,
-    /// Admin token; others on this machine can see it here: prefer a file [env: HAYLOFT_ADMIN_TOKEN]
+    /// Admin token. Other users can see it in the process list, so prefer a file [env: HAYLOFT_ADMIN_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", conflicts_with = "admin_token_file")]
     pub admin_token: Option<String>,
     /// File that holds the admin token; must not be readable by others [env: HAYLOFT_ADMIN_TOKEN_FILE] [default: /etc/hayloft/admin_token,
     /// for the default address only]
     #[arg(long, global = true, value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
-    /// JSON file that `hayloft dev` wrote: take address and token from it
+    /// Read the address and token from a JSON file written by `hayloft dev`
     #[arg(long, global = true, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
-    /// Print the answer as JSON, in the shape of the admin interface
+    /// Print JSON, in the format of the admin API
     // A text and not a flag, as `dev` has an option of this name that takes a file.
     #[arg(long, global = true, num_args = 0, default_missing_value = "stdout")]
     pub json: Option<String>,
@@ -123,28 +123,28 @@ pub enum Command {
     Health(Health),
     /// Show what happened in the last 30 days, and who changed what
     Events(events::EventOptions),
-    /// Decide where data lives: zones, capacities and the number of copies
+    /// Manage the cluster layout: zones, capacities and the replication factor
     #[command(
         subcommand,
         after_help = "Examples:\n  hayloft layout assign nas cellar -z home -c 2T\n  hayloft layout show\n  \
             hayloft layout apply --version 3\n  hayloft layout wait"
     )]
     Layout(layout::LayoutCommand),
-    /// Replace a node by another
+    /// Replace or forget a storage node
     #[command(subcommand, after_help = "Example:\n  hayloft node replace old-nas new-nas --apply")]
     Node(node::NodeCommand),
     /// Start a repair on one node or on all
     Repair(operate::Repair),
-    /// Look at background workers and steer them
+    /// Inspect and tune background workers
     #[command(subcommand)]
     Worker(operate::WorkerCommand),
-    /// Look at blocks in trouble
+    /// Inspect, retry or purge blocks with resync errors
     #[command(subcommand)]
     Block(operate::BlockCommand),
-    /// Snapshots of the nodes' metadata
+    /// Snapshot or recover the metadata of storage nodes
     #[command(subcommand)]
     Meta(operate::MetaCommand),
-    /// Look through everything the nodes hold for what is missing or should not be there
+    /// Check all stored data for missing or orphaned entries
     Verify(operate::Verify),
     /// Manage access keys
     #[command(
@@ -168,7 +168,7 @@ pub enum Command {
             hayloft bucket create backups --protect 30d\n  hayloft bucket set-quotas photos --max-size 500GB"
     )]
     Bucket(bucket::BucketCommand),
-    /// Take over keys, rights and buckets of another store: first as a list of what would be done
+    /// Import keys, permissions and buckets from another store; a dry run without --yes
     #[command(
         subcommand,
         after_help = "Examples:\n  hayloft import garage --token-file garage.token\n  \
@@ -198,10 +198,10 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
     }
 }
 
-/// What counts as healthy, and whether it is told.
+/// Options of `hayloft health`.
 #[derive(Args, Debug)]
 pub struct Health {
-    /// Say nothing: the exit code tells
+    /// Print nothing; report only through the exit code
     #[arg(short, long)]
     quiet: bool,
     /// Also fail while the cluster is degraded, such as with a node down or a failed disk; needs a gateway and a token

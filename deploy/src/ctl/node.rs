@@ -1,8 +1,8 @@
 //! `hayloft node`: what concerns one node. Replacing stages a node in another's place; forgetting drops one that is gone.
 
 use super::apply::{apply, parse_capacity};
-use super::find::{find_node, node_label, require_exact_node};
-use super::layout::{known_nodes, role_of, staged};
+use super::find::{find_node, known_nodes, node_label, require_exact_node};
+use super::layout::{role_of, staged};
 use super::layout_text::has_staged;
 use super::report::Report;
 use crate::client::Client;
@@ -14,11 +14,11 @@ use hayloft_proto::admin::{
 /// Commands about nodes.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
-    /// Stage a node in another's place: it takes over zone, capacity and tags, and the other one loses its role
+    /// Stage the replacement of a node: the new node inherits its zone, capacity and tags
     Replace(Replace),
     /// Stop listing and dialling a node that has no role and is down. It reappears if it is ever started again
     Forget {
-        /// Its hostname, id, or unique beginning of an id
+        /// Its hostname, id, or id prefix
         node: String,
     },
 }
@@ -26,14 +26,14 @@ pub enum NodeCommand {
 /// One node for another.
 #[derive(Args, Debug)]
 pub struct Replace {
-    /// The node to be replaced, up or down: its hostname, id, or unique beginning of an id
+    /// The node to be replaced, up or down: its hostname, id, or id prefix
     old: String,
-    /// The node that takes its place, connected and without a role: its hostname, id, or unique beginning of an id
+    /// The new node, which must be connected and have no role: its hostname, id, or id prefix
     new: String,
-    /// Space that the new node offers, such as 2TiB; that of the old one if left out
+    /// Capacity of the new node, such as 2TiB [default: that of the old node]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
-    /// Apply it at once, instead of only staging it
+    /// Apply the change immediately instead of staging it
     #[arg(long)]
     apply: bool,
 }
@@ -95,14 +95,14 @@ fn changes(
     };
     if role_of(layout, new).is_some() || layout.roles.iter().any(|node| node.id == new) {
         anyhow::bail!(
-            "node {} has a role already: a node that takes another's place must have none (to drop {} and spread its data over the others: `hayloft layout remove`)",
+            "node {} has a role already: a replacement must have none. To remove {} and spread its data over the other nodes, use `hayloft layout remove`",
             replace.new,
             replace.old
         );
     }
     anyhow::ensure!(
         status.nodes.iter().any(|node| node.id == new && node.is_up),
-        "node {} is not connected to the gateway: start it with this cluster's rpc_secret and `storage_peers`, and look at `hayloft status`",
+        "node {} is not connected to the gateway: start it with this cluster's rpc_secret and `storage_peers`, then check `hayloft status`",
         replace.new
     );
     let capacity = replace.capacity.or(role.capacity);

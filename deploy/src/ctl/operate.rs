@@ -30,18 +30,18 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 /// Which nodes a command is about.
 #[derive(Args, Debug, Clone)]
 pub struct OnNodes {
-    /// Only this storage node: its hostname, id, or unique beginning of an id; all nodes if left out
+    /// Only this storage node: its hostname, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
 }
 
-/// Repairs, started in the background of the nodes; see `hayloft worker list` for how far they are.
+/// Starts a background repair; `hayloft worker list` shows its progress.
 #[derive(Args, Debug)]
 pub struct Repair {
     /// What to repair
     #[arg(value_enum)]
     what: What,
-    /// For `scrub`: what to do with it
+    /// For `scrub`: the action to take
     #[arg(value_enum, default_value_t = Scrub::Start)]
     scrub: Scrub,
     #[command(flatten)]
@@ -51,17 +51,17 @@ pub struct Repair {
 /// What to repair.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// Compare all rows with all replicas now, and fetch what is missing
+    /// Synchronize metadata with all replicas now, and fetch missing rows
     Tables,
-    /// Compare references with the blocks that are here; fetch what is missing, release what nothing needs
+    /// Compare references with stored blocks: fetch missing blocks, release unreferenced ones
     Blocks,
-    /// Ask of every reference to a block whether its version is there
+    /// Check that the object version behind each block reference still exists
     Refs,
-    /// Count objects, bytes and fingerprints anew
+    /// Recompute object counts, byte counts and fingerprints
     Counters,
-    /// Move blocks to the disks that should have them
+    /// Rebalance blocks across the node's disks
     Rebalance,
-    /// Rewrite files of packed blocks that hold dead bytes
+    /// Compact pack files to reclaim the space of deleted blocks
     Compact,
     /// Read and verify every block
     Scrub,
@@ -70,13 +70,13 @@ pub(super) enum What {
 /// What to do with the scrub.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scrub {
-    /// Begin now
+    /// Start a scrub now
     Start,
-    /// Stop until resumed
+    /// Pause the running scrub
     Pause,
-    /// Go on
+    /// Resume a paused scrub
     Resume,
-    /// Give up this round
+    /// Cancel the running scrub
     Cancel,
 }
 
@@ -85,30 +85,31 @@ pub(super) enum Scrub {
 pub enum WorkerCommand {
     /// List the background workers of all nodes
     List {
-        /// Only those that work now
+        /// Show only busy workers
         #[arg(short, long)]
         busy: bool,
-        /// Only those with errors
+        /// Show only workers with errors
         #[arg(short, long)]
         errors: bool,
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Show everything about the workers of one name
+    /// Show the details of a worker on each node
     Info {
         /// Its name, such as `block resync`
         name: String,
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Show variables: tranquility of each worker, scrub dates
+    /// Show worker variables: throttling (tranquility) and scrub dates
     Get {
-        /// Only this one
+        /// Show only this variable
         variable: Option<String>,
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Set a variable (until the node restarts), such as `scrub-tranquility`: while the node is in use, it rests so many times as long as it works
+    /// Set a variable until the node restarts. A tranquility of N throttles a worker while clients are active: it sleeps
+    /// N times as long as it works
     Set {
         /// Its name: see `hayloft worker get`
         variable: String,
@@ -128,17 +129,17 @@ pub enum BlockCommand {
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Show where a block lies and who needs it
+    /// Show where a block is stored and which objects reference it
     Info {
         /// The block's hash, 64 hexadecimal digits
         hash: Hash,
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Try blocks in trouble again now
+    /// Retry blocks with resync errors now
     #[command(visible_alias = "retry-now")]
     Retry {
-        /// All that have errors
+        /// Retry all blocks with errors
         #[arg(long, conflicts_with = "hashes", required_unless_present = "hashes")]
         all: bool,
         /// The blocks' hashes
@@ -146,12 +147,12 @@ pub enum BlockCommand {
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Give up blocks that are lost on all nodes: deletes every object and aborts every upload that needs one of them
+    /// Purge blocks that are lost on all nodes: deletes every object and aborts every upload that references them
     Purge {
         /// The blocks' hashes
         #[arg(required = true)]
         hashes: Vec<Hash>,
-        /// Really do it
+        /// Confirm the permanent loss of data
         #[arg(long)]
         yes: bool,
     },
@@ -160,23 +161,23 @@ pub enum BlockCommand {
 /// Commands about the nodes' metadata.
 #[derive(Subcommand, Debug)]
 pub enum MetaCommand {
-    /// Write a consistent copy of a node's metadata beside it (the last two are kept)
+    /// Write a consistent snapshot of each node's metadata; the last two are kept
     Snapshot {
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Take what a node holds for complete, after its metadata was lost or put back, when no other node can complete it:
-    /// acknowledged writes that only the others held are given up
+    /// Mark a node's lost or restored metadata as complete, when no other node can resynchronize it. Acknowledged writes
+    /// that only the other nodes held are lost
     Trust {
-        /// The storage node: its hostname, id, or unique beginning of an id
+        /// The storage node: its hostname, id, or at least 8 digits of its id
         node: String,
-        /// Really do it
+        /// Confirm the permanent loss of data
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// Looks through everything the nodes hold, and says what should not be there or is missing; changes nothing.
+/// Checks all stored data for missing or orphaned entries. Changes nothing.
 #[derive(Args, Debug)]
 pub struct Verify {
     #[command(flatten)]
@@ -233,7 +234,7 @@ fn done_on<T>(what: &str, answers: &PerNode<T>) -> String {
 fn report<T>(json: Value, text: String, answers: &PerNode<T>) -> Report {
     let refusal = (!answers.error.is_empty()).then(|| {
         let errors = answers.error.iter().map(|(node, error)| format!("\n  {}: {error}", node.short()));
-        format!("not all nodes did it:{}", errors.collect::<String>())
+        format!("the command failed on these nodes:{}", errors.collect::<String>())
     });
     Report { json, text, refusal }
 }
@@ -398,8 +399,11 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
                     ]);
                 }
             }
-            let text =
-                if table.is_empty() { "No block is in trouble.\n".to_owned() } else { table.to_string() };
+            let text = if table.is_empty() {
+                "No blocks have resync errors.\n".to_owned()
+            } else {
+                table.to_string()
+            };
             Ok(report(json, text, &answers))
         }
         BlockCommand::Info { hash, on } => {
@@ -423,7 +427,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             let json = client.post(Endpoint::PurgeBlocks, &[], hashes).await?;
             let done: PurgedBlocks = read(Endpoint::PurgeBlocks, &json)?;
             let text = format!(
-                "{} blocks given up: {} objects deleted, {} uploads aborted.\n",
+                "{} blocks purged: {} objects deleted, {} uploads aborted.\n",
                 done.blocks_purged, done.objects_deleted, done.uploads_deleted
             );
             Ok(Report::new(json, text))
@@ -456,7 +460,10 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
     let on = match command {
         MetaCommand::Snapshot { on } => on,
         MetaCommand::Trust { node, yes } => {
-            confirm(*yes, &format!("take what {node} holds for complete, whatever it lacks"))?;
+            confirm(
+                *yes,
+                &format!("mark the metadata of {node} as complete, even if writes are missing from it"),
+            )?;
             let on = OnNodes { node: Some(node.clone()) };
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, answers) =

@@ -48,8 +48,9 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
         if timeout.is_some_and(|timeout| start.elapsed() >= timeout) {
             display.clear();
             let seconds = start.elapsed().as_secs();
-            let refusal =
-                format!("the layout is still changing after {seconds} s; it goes on, watched or not");
+            let refusal = format!(
+                "the layout is still changing after {seconds} s; the change continues in the background"
+            );
             return Ok(Report { json, text: show(&history), refusal: Some(refusal) });
         }
         display.show(&history);
@@ -90,8 +91,8 @@ fn task(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
     let mut parts = Vec::new();
     if !node.is_up {
         parts.push(match node.last_seen_secs_ago {
-            Some(seconds) => format!("last heard of {}", ago(seconds)),
-            None => "never heard of".to_owned(),
+            Some(seconds) => format!("last seen {}", ago(seconds)),
+            None => "never seen".to_owned(),
         });
     }
     if let Some(epoch) = node.epoch.filter(|epoch| *epoch < history.epoch) {
@@ -106,7 +107,7 @@ fn task(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
     }
     match (parts.is_empty(), node.waited_for, node.skipped) {
         (_, _, true) => parts.insert(0, "skipped".to_owned()),
-        (true, true, _) => parts.push("about to tell that it is ready".to_owned()),
+        (true, true, _) => parts.push("about to report that it is ready".to_owned()),
         (true, false, _) => parts.push("ready".to_owned()),
         (false, false, _) => parts.push("not waited for".to_owned()),
         (false, true, _) => {}
@@ -125,7 +126,7 @@ fn phase(history: &ClusterLayoutHistory) -> String {
         }
         LayoutPhase::Synced => {
             format!(
-                "moving from version {before} to {version}: every copy is made, the old ones are being left"
+                "moving from version {before} to {version}: all new copies exist, the old ones are being retired"
             )
         }
     }
@@ -180,7 +181,7 @@ fn show(history: &ClusterLayoutHistory) -> String {
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
             let _ = writeln!(
                 text,
-                "\nA node that is gone for good can be left out: hayloft layout skip-dead-nodes --version {}",
+                "\nTo continue without a node that will not return: hayloft layout skip-dead-nodes --version {}",
                 history.current_version
             );
         }
@@ -266,7 +267,7 @@ impl Display {
         let for_rows = time_left(done_then, done, total, since.elapsed());
         let for_blocks = time_left(0, most - blocks, most, most_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
-            line += "; a node is down: the change goes on after a minute, unless a quorum needs that node";
+            line += "; a node is down: the change continues after a minute, unless a quorum needs that node";
         } else if let Some(left) = for_rows.max(for_blocks) {
             let _ = write!(line, "; about {} left", human_duration(left));
         }
@@ -326,7 +327,7 @@ mod tests {
             "State: moving from version 3 to 4: new copies are being made\n",
             "aaaaaaaaaaaaaaaa  home1                 ready\n",
             "bbbbbbbbbbbbbbbb  home2     yes         192 of 256 partitions and 1234 blocks left\n",
-            "cccccccccccccccc            yes         last heard of 10 min ago, still at epoch 8\n",
+            "cccccccccccccccc            yes         last seen 10 min ago, still at epoch 8\n",
             "skip-dead-nodes --version 4\n",
         ] {
             assert!(text.contains(part), "{part}\n{text}");
@@ -359,7 +360,7 @@ mod tests {
         skipped.nodes[2].skipped = true;
         skipped.nodes[2].waited_for = false;
         let text = task(&skipped.nodes[2], &skipped);
-        assert_eq!(text, "skipped, last heard of 10 min ago, still at epoch 8");
+        assert_eq!(text, "skipped, last seen 10 min ago, still at epoch 8");
         let bare = json!({"currentVersion": 1, "minAck": 1, "versions": []});
         let bare: ClusterLayoutHistory = serde_json::from_value(bare).unwrap();
         assert!(is_settled(&bare));

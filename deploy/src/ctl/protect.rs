@@ -14,21 +14,21 @@ use hayloft_proto::admin::{
 };
 use serde_json::{Value, json};
 
-/// A bucket's objects, as they were.
+/// Options of `hayloft bucket restore`.
 #[derive(Args, Debug)]
 pub struct RestoreOptions {
     /// Name or id of the bucket
     bucket: String,
-    /// The moment: a snapshot, a date in UTC (`2030-01-31`, `2030-01-31T12:00:00Z`), or how long ago (`2h`, `3d`)
+    /// The point in time: a snapshot, a date in UTC (`2030-01-31`, `2030-01-31T12:00:00Z`), or how long ago (`2h`, `3d`)
     #[arg(long, value_name = "TIME")]
     at: String,
-    /// Only objects whose keys begin so
+    /// Restore only objects with this key prefix
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Delete objects that came later, too
+    /// Also delete objects that were created later
     #[arg(long)]
     exact: bool,
-    /// Do it; else it is only counted
+    /// Perform the restore; without this, only count what would change
     #[arg(long)]
     yes: bool,
 }

@@ -19,9 +19,9 @@ pub struct SnapshotOptions {
     /// Name or id of the bucket
     #[arg(required = true)]
     bucket: Option<String>,
-    /// The snapshot's name; left out: one that tells the moment
+    /// Name of the snapshot [default: derived from its time]
     name: Option<String>,
-    /// A moment that is past: a date in UTC, or how long ago, such as 2h
+    /// Snapshot an earlier point in time: a date in UTC, or how long ago, such as 2h
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
     #[command(subcommand)]
@@ -35,24 +35,24 @@ enum SnapshotCommand {
         /// Name or id of the bucket
         bucket: String,
     },
-    /// Drop a snapshot: what only it has kept may go
+    /// Delete a snapshot; versions that only it retained can then expire
     Drop {
         /// Name or id of the bucket
         bucket: String,
-        /// The snapshot
+        /// Name of the snapshot
         name: String,
-        /// Do it
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
     },
-    /// Take snapshots by themselves, and keep the newest
+    /// Take snapshots on a schedule, and keep the newest
     Schedule {
         /// Name or id of the bucket
         bucket: String,
         /// Interval in whole hours, such as 6h or 1d; a bare number is hours, and 0 stops the schedule
         #[arg(long, value_name = "TIME", value_parser = hours)]
         every: u32,
-        /// How many are kept
+        /// Number of scheduled snapshots to keep
         #[arg(long, default_value_t = 30)]
         keep: u32,
     },
@@ -74,11 +74,11 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
             let BucketSnapshot { name, at } = read(Endpoint::CreateBucketSnapshot, &json)?;
             let text = format!(
                 "Snapshot {name} of bucket {bucket} created, as of {at}.\n\
-                 S3 programs read it as the bucket `{bucket}_{name}`; `hayloft bucket restore {bucket} --at {name}` goes back to it.\n"
+                 S3 clients can read it as the bucket `{bucket}_{name}`; `hayloft bucket restore {bucket} --at {name}` restores it.\n"
             );
             Ok(Report::new(json, text))
         }
-        (None, None) => anyhow::bail!("say which bucket"),
+        (None, None) => anyhow::bail!("no bucket was given"),
         (Some(SnapshotCommand::List { bucket }), _) => {
             let (_, info) = find_bucket(client, bucket).await?;
             let json = info.settings.get("snapshots").cloned().unwrap_or(Value::Null);
@@ -99,9 +99,7 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
             let body = ScheduleBucketSnapshots { bucket_id: info.id, every_hours: *every, keep: *keep };
             let json = client.post(Endpoint::ScheduleBucketSnapshots, &[], &body).await?;
             let text = match every {
-                0 => format!(
-                    "No more snapshots of {bucket} are taken by themselves; those that are there stay.\n"
-                ),
+                0 => format!("Scheduled snapshots of {bucket} are stopped. Existing snapshots are kept.\n"),
                 _ => format!(
                     "A snapshot of {bucket} is taken every {every} hours; the newest {keep} are kept.\n"
                 ),
@@ -114,14 +112,14 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
 fn show(kept: &Snapshots) -> String {
     let mut text = match kept.schedule {
         Some(Schedule { every_hours, keep }) => {
-            format!("One is taken every {every_hours} hours; the newest {keep} of those are kept.\n")
+            format!("Schedule: a snapshot every {every_hours} hours; the newest {keep} are kept.\n")
         }
         None => String::new(),
     };
     if kept.snapshots.is_empty() {
         return text + "There are no snapshots.\n";
     }
-    let mut table = Table::new(&["Name", "Of"]);
+    let mut table = Table::new(&["Name", "Time"]);
     for snapshot in &kept.snapshots {
         table.row([snapshot.name.clone(), snapshot.at.clone()]);
     }

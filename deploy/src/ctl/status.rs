@@ -206,7 +206,7 @@ mod tests {
         );
         assert!(text.contains("Health:         degraded"), "{text}");
         assert!(text.contains("Problems:\n- Storage node home1: disk /data is set aside"), "{text}");
-        assert!(text.contains("Layout change:  moving from version 0 to 1: every copy is made"), "{text}");
+        assert!(text.contains("Layout change:  moving from version 0 to 1: all new copies exist"), "{text}");
         assert!(text.contains("256 in all, 256 with a quorum, 3 with every copy"), "{text}");
     }
 }

@@ -125,7 +125,7 @@ fn announce_fronts(state: &State, dir: &Path) -> anyhow::Result<()> {
 }
 
 fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow::Result<ClusterFile> {
-    let key = state.key.as_ref().context("no key was made")?;
+    let key = state.key.as_ref().context("no access key was created")?;
     let gateways: Vec<&Node> = state.gateways().collect();
     let first = gateways.first().context("the cluster has no gateway")?;
     let mut ids = ids.iter();
@@ -164,7 +164,7 @@ fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow:
 }
 
 fn prepare_dir(dir: &Path) -> anyhow::Result<PathBuf> {
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot make directory {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create directory {}", dir.display()))?;
     dir.canonicalize().with_context(|| format!("cannot use directory {}", dir.display()))
 }
 

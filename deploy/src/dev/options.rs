@@ -9,35 +9,35 @@ pub struct Options {
     /// Directory of the cluster: data, configuration, secrets, logs
     #[arg(long, default_value = "./hayloft-dev", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Storage nodes [default: 3]
+    /// Number of storage nodes [default: 3]
     #[arg(long, value_name = "N")]
     pub storage: Option<usize>,
-    /// Zones that the storage nodes are spread over [default: 3, or the number of storage nodes if less]
+    /// Number of zones [default: 3, or the number of storage nodes if fewer]
     #[arg(long, value_name = "Z")]
     pub zones: Option<usize>,
-    /// Storage nodes more, which run without a role in the first layout [default: 0]
+    /// Number of extra storage nodes that start without a role [default: 0]
     #[arg(long, value_name = "K")]
     pub spares: Option<usize>,
-    /// Data directories of each storage node, as if each were a disk [default: 1]
+    /// Number of data directories per storage node, each acting as a disk [default: 1]
     #[arg(long, value_name = "D")]
     pub disks: Option<usize>,
-    /// Let storage nodes be reached through ports of their own, where another program must listen and pass
-    /// everything on (so it can cut links): DIR/fronts.json names them before the daemons start
+    /// Route traffic to storage nodes through an external proxy, so that it can simulate network failures. The ports on
+    /// which it must listen are written to DIR/fronts.json before the daemons start
     #[arg(long)]
     pub fronts: bool,
-    /// File added to the configuration of each storage node, such as shorter delays; for a new directory
+    /// File to append to each storage node's configuration; applies only to a new directory
     #[arg(long, value_name = "FILE")]
     pub storage_toml: Vec<PathBuf>,
-    /// File added to the configuration of each gateway; for a new directory
+    /// File to append to each gateway's configuration; applies only to a new directory
     #[arg(long, value_name = "FILE")]
     pub gateway_toml: Vec<PathBuf>,
-    /// Gateways [default: 1]
+    /// Number of gateways [default: 1]
     #[arg(long, value_name = "G")]
     pub gateways: Option<usize>,
-    /// Copies of each datum: 1, 2, 3 or 5 [default: 3, or as many as there are storage nodes if less]
+    /// Number of copies: 1, 2, 3 or 5 [default: 3, or the number of storage nodes if fewer]
     #[arg(long, value_name = "R")]
     pub replication: Option<usize>,
-    /// Write how to reach the cluster to this file too, once it is ready (always: DIR/cluster.json)
+    /// Once the cluster is ready, write its addresses and credentials to this file as well as to DIR/cluster.json
     // The id is that of the global option: see `ctl::Connection`.
     #[arg(id = "json", long = "json", value_name = "FILE")]
     pub json: Option<String>,
@@ -47,7 +47,7 @@ pub struct Options {
     /// Log level or filter of the daemons, such as debug or info,hayloft_proto=debug; for this run
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,
-    /// Let the clock of a daemon be wrong, as NAME=MILLISECONDS (gateway1=-5000); may be repeated; for this run
+    /// Skew a daemon's clock, as NAME=MILLISECONDS (gateway1=-5000); may be repeated; for this run
     #[arg(long = "clock-offset-ms", value_name = "NAME=MS", value_parser = parse_offset)]
     pub clock_offsets: Vec<(String, i64)>,
 }

@@ -122,11 +122,11 @@ impl State {
         let mut state = match std::fs::read(&path) {
             Ok(text) => {
                 let state: Self = serde_json::from_slice(&text).with_context(|| {
-                    format!("{} is not understood: was it made by another version?", path.display())
+                    format!("cannot parse {}: it may have been written by another version", path.display())
                 })?;
                 anyhow::ensure!(
                     state.format == FORMAT,
-                    "{} has format {}, this program knows {FORMAT}: choose another --dir",
+                    "{} has format {}, but this version supports {FORMAT}: choose another --dir",
                     path.display(),
                     state.format
                 );
@@ -146,7 +146,7 @@ impl State {
         text.trim().clone_into(&mut state.admin_token);
         for node in &state.nodes {
             let home = dir.join(&node.name);
-            std::fs::create_dir_all(&home).with_context(|| format!("cannot make {}", home.display()))?;
+            std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
             let more = match node.role {
                 Role::Storage => &options.storage_toml,
                 Role::Gateway => &options.gateway_toml,
@@ -272,7 +272,7 @@ impl State {
             for port in [node.port, node.admin_port].into_iter().chain(node.k2v_port) {
                 TcpListener::bind((Ipv4Addr::LOCALHOST, port)).with_context(|| {
                     format!(
-                        "port {port} of {} cannot be used: end the process that has it, or choose another --dir",
+                        "port {port} of {} cannot be used: stop the process that is using it, or choose another --dir",
                         node.name
                     )
                 })?;
@@ -284,7 +284,7 @@ impl State {
     /// The configuration file of `node`, with the files `more` at its end.
     fn config_text(&self, node: &Node, dir: &Path, more: &[PathBuf]) -> anyhow::Result<String> {
         let home = dir.join(&node.name);
-        let mut text = "# Written by `hayloft dev`, once: changes stay.\n".to_owned();
+        let mut text = "# Generated once by `hayloft dev`. Your edits are kept.\n".to_owned();
         let secret = quote(&dir.join("rpc_secret"))?;
         let peers: Vec<String> = self
             .storage()

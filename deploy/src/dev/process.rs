@@ -44,7 +44,7 @@ pub(super) struct Fleet {
 
 /// The command that runs a daemon with `config`: this program, called by the daemon's name. It dies with its handle.
 pub(super) fn daemon(role: Role, config: &Path) -> anyhow::Result<Command> {
-    let own = std::env::current_exe().context("cannot tell where this program is")?;
+    let own = std::env::current_exe().context("cannot find the path of this executable")?;
     let mut command = Command::new(&own);
     command.arg0(own.with_file_name(role.program())).arg("--config").arg(config).kill_on_drop(true);
     // They would override the cluster's own configuration.
@@ -89,7 +89,7 @@ impl Fleet {
         }
         let mut child = command.spawn().with_context(|| format!("cannot start {}", node.name))?;
         let pid =
-            child.id().with_context(|| format!("{} ended at once: see {}", node.name, log.display()))?;
+            child.id().with_context(|| format!("{} exited immediately: see {}", node.name, log.display()))?;
         self.running.push(Running {
             name: node.name.clone(),
             pid,
@@ -123,7 +123,7 @@ impl Fleet {
     pub(super) async fn report_exit(&mut self) {
         if let Some((name, status)) = self.exits.recv().await {
             let what = self.take_exit(&name, status);
-            eprintln!("{what}\nThe other daemons go on.");
+            eprintln!("{what}\nThe other daemons keep running.");
         }
     }
 
@@ -216,9 +216,9 @@ pub(super) async fn stop_leftovers(dir: &Path) -> anyhow::Result<()> {
     let path = dir.join("pids.json");
     let Ok(text) = std::fs::read(&path) else { return Ok(()) };
     let left: Vec<Running> =
-        serde_json::from_slice(&text).with_context(|| format!("{} is not understood", path.display()))?;
+        serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))?;
     for daemon in left.iter().filter(|daemon| runs_with(daemon.pid, &daemon.config)) {
-        eprintln!("{} (pid {}) is left from an earlier run: stopping it.", daemon.name, daemon.pid);
+        eprintln!("{} (pid {}) is still running from an earlier run: stopping it.", daemon.name, daemon.pid);
         signal(daemon.pid, Signal::TERM);
         let Some(pid) = i32::try_from(daemon.pid).ok().and_then(Pid::from_raw) else { continue };
         for _ in 0..STOP_TIMEOUT.as_millis() / 50 {
@@ -229,7 +229,7 @@ pub(super) async fn stop_leftovers(dir: &Path) -> anyhow::Result<()> {
         }
         anyhow::ensure!(
             !runs_with(daemon.pid, &daemon.config),
-            "{} (pid {}) does not stop: end it, then start again",
+            "{} (pid {}) did not stop: kill it, then start again",
             daemon.name,
             daemon.pid
         );

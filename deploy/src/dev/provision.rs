@@ -39,7 +39,7 @@ pub(super) async fn node_ids(state: &State, dir: &Path) -> anyhow::Result<Vec<St
             String::from_utf8_lossy(&output.stderr).trim()
         );
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        let id: NodeId = text.parse().with_context(|| format!("{} did not tell its id", node.name))?;
+        let id: NodeId = text.parse().with_context(|| format!("{} did not print its id", node.name))?;
         ids.push(id.to_string());
     }
     Ok(ids)
@@ -87,7 +87,7 @@ pub(super) async fn make_ready(
     }
     if state.key.is_none() {
         let mut key = None;
-        wait(fleet, "a key to be made", async || {
+        wait(fleet, "a key to be created", async || {
             key = Some(make_key(&client).await?);
             Ok(())
         })
@@ -96,7 +96,7 @@ pub(super) async fn make_ready(
         state.save(dir)?;
     }
     if let (false, Some(key)) = (state.bucket_made, &state.key) {
-        wait(fleet, "a bucket to be made", async || make_bucket(&client, &state.bucket, &key.id).await)
+        wait(fleet, "a bucket to be created", async || make_bucket(&client, &state.bucket, &key.id).await)
             .await?;
         state.bucket_made = true;
         state.save(dir)?;
@@ -172,7 +172,7 @@ async fn make_key(client: &Client) -> anyhow::Result<Key> {
     let settings = KeySettings { name: Some(KEY_NAME.into()), allow, ..KeySettings::default() };
     let json = client.post(Endpoint::CreateKey, &[], &settings).await?;
     let key: KeyInfo = read(Endpoint::CreateKey, &json)?;
-    let secret = key.secret_access_key.context("the answer to CreateKey holds no secret")?;
+    let secret = key.secret_access_key.context("the response to CreateKey has no secret")?;
     Ok(Key { id: key.access_key_id, secret })
 }
 

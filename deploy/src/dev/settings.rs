@@ -16,7 +16,7 @@ pub(super) fn show(cluster: &ClusterFile, dir: &Path) -> String {
     let console = &cluster.admin.url;
     format!(
         "\
-Hayloft runs. Ctrl-C stops it; its data stays in {dir}.
+Hayloft is running. Press Ctrl-C to stop it; its data is kept in {dir}.
 
 S3 endpoint   {all}
 K2V endpoint  {k2v}

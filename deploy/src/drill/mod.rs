@@ -32,7 +32,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Longest wait for everything to be well again.
 const PATIENCE: Duration = Duration::from_hours(12);
 
-/// What is taken away.
+/// What to take offline.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Node,
@@ -43,20 +43,20 @@ pub enum Kind {
 /// What to do, and how.
 #[derive(Args, Debug)]
 pub struct Options {
-    /// What is taken away
+    /// What to take offline
     kind: Kind,
-    /// Its name, for the page. In a cluster of `hayloft dev`: the daemon or the zone
+    /// Its name, used in the report. With `hayloft dev`, the name of the daemon or zone
     name: String,
-    /// Command that takes it away, such as 'ssh nas sudo systemctl stop hayloft-storage'
+    /// Command that takes it offline, such as 'ssh nas sudo systemctl stop hayloft-storage'
     #[arg(long, value_name = "COMMAND", requires = "bring")]
     take: Option<String>,
-    /// Command that brings it back
+    /// Command that brings it back online
     #[arg(long, value_name = "COMMAND", requires = "take")]
     bring: Option<String>,
-    /// How long it is away
+    /// How long it stays offline
     #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     lasts: Duration,
-    /// Where the page is written
+    /// File to write the report to
     #[arg(long, value_name = "FILE", default_value = "drill.md")]
     page: PathBuf,
     /// S3 port of a gateway, as http[s]://HOST:PORT
@@ -65,7 +65,7 @@ pub struct Options {
     /// Region of the cluster
     #[arg(long, default_value = "hayloft")]
     region: String,
-    /// Do it
+    /// Confirm the drill
     #[arg(long)]
     yes: bool,
 }
@@ -92,7 +92,7 @@ async fn shell(command: &str) -> anyhow::Result<()> {
 fn signal(pids: &[u32], signal: Signal) -> anyhow::Result<()> {
     for pid in pids {
         let pid = i32::try_from(*pid).ok().and_then(Pid::from_raw).context("a process has no id")?;
-        kill_process(pid, signal).context("cannot reach a daemon: does `hayloft dev` still run?")?;
+        kill_process(pid, signal).context("cannot reach a daemon: is `hayloft dev` still running?")?;
     }
     Ok(())
 }
@@ -106,7 +106,8 @@ impl Hand {
         if let (Some(take), Some(bring)) = (&options.take, &options.bring) {
             return Ok(Self::Commands { take: take.clone(), bring: bring.clone() });
         }
-        let cluster = cluster.context("say how it is taken away and brought back: --take, --bring")?;
+        let cluster =
+            cluster.context("no commands were given to stop and start it: use --take and --bring")?;
         let is_meant = |process: &&Process| {
             process.role == "storage"
                 && if options.kind == Kind::Zone {
@@ -118,7 +119,7 @@ impl Hand {
         let found: Vec<&Process> = cluster.processes.iter().filter(is_meant).collect();
         anyhow::ensure!(
             !found.is_empty(),
-            "`{}` is no storage daemon and no zone of this cluster",
+            "`{}` is not a storage node or zone of this cluster",
             options.name
         );
         Ok(match options.kind {
@@ -182,7 +183,7 @@ impl Ground {
             anyhow::Ok(())
         };
         if let Err(error) = done.await {
-            eprintln!("The bucket and the key {} stay: {error:#}", self.name);
+            eprintln!("Cannot delete the drill's bucket and key {}: {error:#}", self.name);
         }
     }
 }
@@ -227,7 +228,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
     anyhow::ensure!(
         options.yes,
-        "this would take {what} away for {} s, while everything is in use: repeat the command with --yes to do it",
+        "this would take {what} offline for {} s while the cluster is in use: repeat the command with --yes to do it",
         options.lasts.as_secs()
     );
     let ground = Ground::prepare(&client, &env).await?;
@@ -245,14 +246,14 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     first
         .touch(Some(b"0".to_vec()))
         .await
-        .map_err(|why| anyhow::anyhow!("objects can't be written: {why}"))?;
+        .map_err(|why| anyhow::anyhow!("cannot write test objects: {why}"))?;
     let probe = Probe::start(&env, [first, object(probe::PATIENCE)?]);
     let mut page = Page::new(&what, env.wall_millis());
-    eprintln!("Before anything happens: {} s.", BEFORE.as_secs());
+    eprintln!("Measuring the baseline for {} s.", BEFORE.as_secs());
     tokio::time::sleep(BEFORE).await;
     page.before = probe.take();
 
-    eprintln!("Taking {what} away for {} s.", options.lasts.as_secs());
+    eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
     hand.take().await?;
     let taken = env.now();
     let away = async {
@@ -268,12 +269,12 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         _ = tokio::signal::ctrl_c() => false,
     };
     page.away = probe.take();
-    eprintln!("Bringing it back.");
+    eprintln!("Bringing it back online.");
     hand.bring().await?;
     if !is_over {
         drop(probe);
         ground.clear(&client, &clearing).await;
-        anyhow::bail!("the drill was broken off; {what} is back");
+        anyhow::bail!("the drill was interrupted; {what} is back online");
     }
     // The gateway hears of it in its next look.
     let hearing = 5 * LOOK;

@@ -69,18 +69,18 @@ impl fmt::Display for Page {
         };
         writeln!(f, "# Drill: {}\n\n{}\n", shown(&self.what), self.at)?;
         let verdict = match self.failed() {
-            0 => "Nobody would have noticed: every request was answered.".to_owned(),
+            0 => "No client impact: every request succeeded.".to_owned(),
             failed => format!("Requests that failed: {failed}."),
         };
         writeln!(f, "{verdict}\n")?;
-        writeln!(f, "- The cluster said that something is wrong {}.", seconds(self.noticed))?;
-        writeln!(f, "- Everything had all its copies again {} of its return.\n", seconds(self.whole))?;
+        writeln!(f, "- The cluster reported the failure {}.", seconds(self.noticed))?;
+        writeln!(f, "- Once it was back online, full redundancy was restored {}.\n", seconds(self.whole))?;
         writeln!(
             f,
-            "| | requests | failed | half within | 99 % within | longest |\n| --- | ---: | ---: | ---: | ---: | ---: |"
+            "| | requests | failed | median | p99 | max |\n| --- | ---: | ---: | ---: | ---: | ---: |"
         )?;
         for (name, samples) in
-            [("before", &self.before), ("while it was away", &self.away), ("afterwards", &self.after)]
+            [("before", &self.before), ("during the outage", &self.away), ("afterwards", &self.after)]
         {
             writeln!(f, "| writes {name} | {} |", row(samples, true))?;
             writeln!(f, "| reads {name} | {} |", row(samples, false))?;
@@ -109,9 +109,9 @@ mod tests {
         let mut page = Page::new("node nas", 0);
         page.away = (1..=100).map(|ms| sample(ms, None)).collect();
         page.noticed = Some(Duration::from_secs(4));
-        assert!(page.to_string().contains("Nobody would have noticed"));
+        assert!(page.to_string().contains("No client impact"));
         assert!(
-            page.to_string().contains("| writes while it was away | 100 | 0 | 51 ms | 100 ms | 100 ms |"),
+            page.to_string().contains("| writes during the outage | 100 | 0 | 51 ms | 100 ms | 100 ms |"),
             "{page}"
         );
         page.away.push(sample(30_000, Some("503")));

@@ -71,19 +71,15 @@ pub struct Answer {
 /// Why a call failed, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum K2vClientError {
-    #[error("`{0}` is not the address of a K2V interface: write http[s]://HOST[:PORT]")]
+    #[error("`{0}` is not a valid K2V API address: use http[s]://HOST[:PORT]")]
     Url(String),
-    #[error(
-        "cannot reach the K2V interface at {url}: {reason}. Is `[k2v_api]` in the gateway's configuration?"
-    )]
+    #[error("cannot reach the K2V API at {url}: {reason}. Is `[k2v_api]` in the gateway's configuration?")]
     Unreachable { url: String, reason: String },
-    #[error("the K2V interface at {url} did not answer in time; a write may have been done all the same")]
+    #[error("the request to the K2V API at {url} timed out; a write may still have been applied")]
     Timeout { url: String },
     #[error("{message} ({code})")]
     Refused { status: StatusCode, code: String, message: String },
-    #[error(
-        "{url} answered {status} with something else than the K2V interface would: is it the right port?"
-    )]
+    #[error("{url} answered {status} with a response that is not from the K2V API: is it the right port?")]
     NotK2v { url: String, status: StatusCode },
 }
 

@@ -15,7 +15,7 @@ const REGION: &str = "hayloft";
 /// the environment.
 #[derive(Args, Debug, Default)]
 pub struct Place {
-    /// K2V interface of a gateway, as http[s]://HOST[:PORT] [env: K2V_ENDPOINT]
+    /// K2V API of a gateway, as http[s]://HOST[:PORT] [env: K2V_ENDPOINT]
     #[arg(long, global = true, value_name = "URL")]
     endpoint: Option<String>,
     /// The bucket [env: K2V_BUCKET]
@@ -41,14 +41,14 @@ pub struct K2vOptions {
 /// What can be done with items.
 #[derive(Subcommand, Debug)]
 pub enum K2vCommand {
-    /// Print an item: its value as it is, or all of them if writers disagreed
+    /// Print an item's raw value, or all its values if there are concurrent ones
     Read {
         /// Partition key
         partition_key: String,
         /// Sort key
         sort_key: String,
     },
-    /// Write an item. Without --token or --replace it stands beside what is there, as a concurrent value
+    /// Write an item. Without --token or --replace the value is added as a concurrent value
     Insert {
         /// Partition key
         partition_key: String,
@@ -63,7 +63,7 @@ pub enum K2vCommand {
         /// Causality token of a read: supersedes what that read showed
         #[arg(long, value_name = "TOKEN", conflicts_with = "replace")]
         token: Option<String>,
-        /// Read the item first, and supersede all that is there
+        /// Read the item first, and supersede all its values
         #[arg(long)]
         replace: bool,
     },
@@ -73,7 +73,7 @@ pub enum K2vCommand {
         partition_key: String,
         /// Sort key
         sort_key: String,
-        /// Causality token of a read: deletes what that read showed [default: what is there now]
+        /// Causality token of a read: deletes what that read showed [default: all current values]
         #[arg(long, value_name = "TOKEN")]
         token: Option<String>,
     },
@@ -83,16 +83,16 @@ pub enum K2vCommand {
         partition_key: Option<String>,
         #[command(flatten)]
         range: Range,
-        /// At most so many
+        /// Maximum number of results
         #[arg(long, value_name = "N")]
         limit: Option<u64>,
-        /// From the last to the first; --start is then the highest key
+        /// List in reverse order; --start is then the highest key
         #[arg(long)]
         reverse: bool,
-        /// Deleted items too
+        /// Include deleted items
         #[arg(long, requires = "partition_key")]
         tombstones: bool,
-        /// Only items whose writers disagreed
+        /// Only items with concurrent values
         #[arg(long, requires = "partition_key")]
         conflicts: bool,
     },
@@ -104,17 +104,17 @@ pub enum K2vCommand {
         sort_key: Option<String>,
         #[command(flatten)]
         range: Range,
-        /// Wait for what is newer than this causality token (of an item) or marker (of a range) [default: than now]
+        /// Wait for changes after this causality token (of an item) or marker (of a range) [default: now]
         #[arg(long, value_name = "TOKEN")]
         since: Option<String>,
         /// Give up after this time, at most 10m; a bare number is seconds
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = |text: &str| parse_whole(text, TimeUnit::Seconds))]
         timeout: u64,
-        /// Go on waiting after each change, until Ctrl-C
+        /// Keep waiting after each change, until Ctrl-C
         #[arg(long)]
         follow: bool,
     },
-    /// Many items at once, as the JSON of the interface: see the K2V specification
+    /// Run a batch operation, given as JSON: see the K2V specification
     #[command(subcommand)]
     Batch(BatchCommand),
 }
@@ -122,13 +122,13 @@ pub enum K2vCommand {
 /// Part of the keys.
 #[derive(Args, Debug, Default)]
 pub struct Range {
-    /// Only keys that begin so
+    /// Only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     pub(super) prefix: Option<String>,
-    /// From this key on
+    /// First key of the range (inclusive)
     #[arg(long, value_name = "KEY")]
     pub(super) start: Option<String>,
-    /// Up to this key, which is left out
+    /// End of the range (exclusive)
     #[arg(long, value_name = "KEY")]
     pub(super) end: Option<String>,
 }
@@ -138,18 +138,18 @@ pub struct Range {
 pub enum BatchCommand {
     /// Write items: [{"pk", "sk", "ct": token or null, "v": base64 or null}, …]
     Insert {
-        /// File of the JSON [default: standard input]
+        /// JSON file [default: standard input]
         file: Option<PathBuf>,
     },
     /// Read items: [{"partitionKey", "prefix", "start", "end", "limit", "reverse", "singleItem", "conflictsOnly",
     /// "tombstones"}, …]
     Read {
-        /// File of the JSON [default: standard input]
+        /// JSON file [default: standard input]
         file: Option<PathBuf>,
     },
     /// Delete items: [{"partitionKey", "prefix", "start", "end", "singleItem"}, …]
     Delete {
-        /// File of the JSON [default: standard input]
+        /// JSON file [default: standard input]
         file: Option<PathBuf>,
     },
 }
@@ -165,13 +165,13 @@ impl Place {
             .clone()
             .or_else(|| cluster.as_ref()?.k2v.endpoints.first().cloned())
             .or_else(|| first(&["K2V_ENDPOINT"]))
-            .context("where is the K2V interface? Give --endpoint, --cluster or K2V_ENDPOINT")?;
+            .context("no K2V endpoint was given: use --endpoint, --cluster or K2V_ENDPOINT")?;
         let bucket = self
             .bucket
             .clone()
             .or_else(|| Some(s3?.bucket.clone()))
             .or_else(|| first(&["K2V_BUCKET"]))
-            .context("which bucket? Give --bucket or K2V_BUCKET")?;
+            .context("no bucket was given: use --bucket or K2V_BUCKET")?;
         let region = self
             .region
             .clone()
@@ -184,7 +184,7 @@ impl Place {
                 given
                     .clone()
                     .or_else(|| first(&["AWS_ACCESS_KEY_ID"]))
-                    .context("which access key? Give --access-key, --cluster or AWS_ACCESS_KEY_ID")?,
+                    .context("no access key was given: use --access-key, --cluster or AWS_ACCESS_KEY_ID")?,
                 first(&["AWS_SECRET_ACCESS_KEY"])
                     .context("the secret of the access key is missing: set AWS_SECRET_ACCESS_KEY")?,
             ),

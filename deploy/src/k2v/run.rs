@@ -152,7 +152,7 @@ fn show_item(client: &K2vClient, answer: &Answer, out: &Output) -> anyhow::Resul
                 print(format!("{}: {}\n", i + 1, show::preview(value)).as_bytes());
             }
             eprintln!(
-                "hayloft: {} values were written without seeing one another (--json shows them whole). To settle it: hayloft k2v insert … --token {token}",
+                "hayloft: {} concurrent values exist (--json shows them in full). To resolve the conflict: hayloft k2v insert … --token {token}",
                 several.len()
             );
         }
@@ -244,7 +244,7 @@ impl PollItem<'_> {
                 return Ok(());
             }
             print(b"\n");
-            seen = answer.token.context("the answer has no causality token")?;
+            seen = answer.token.context("the response has no causality token")?;
         }
     }
 }
@@ -279,12 +279,12 @@ impl PollRange<'_> {
 
     async fn run(&self, client: &K2vClient, since: Option<String>, out: &Output) -> anyhow::Result<()> {
         let marker_of = |answer: &Value| {
-            answer["seenMarker"].as_str().map(str::to_owned).context("the answer has no marker")
+            answer["seenMarker"].as_str().map(str::to_owned).context("the response has no marker")
         };
         let mut marker = match since {
             Some(marker) => marker,
             // What is there now is not what is waited for.
-            None => marker_of(&self.ask(client, None).await?.context("the answer has no marker")?)?,
+            None => marker_of(&self.ask(client, None).await?.context("the response has no marker")?)?,
         };
         loop {
             let Some(answer) = self.ask(client, Some(&marker)).await? else {

@@ -97,7 +97,7 @@ pub(super) async fn run<O: Object>(lock: &Lock<O>, want: &Want, words: &[String]
             let code = code_of(status?);
             let message = match lock.release(&token).await {
                 Ok(true) => None,
-                Ok(false) => Some("somebody else had taken the lock before the command ended".to_owned()),
+                Ok(false) => Some("another client acquired the lock before the command ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
             return Ok(Exit { code, message });

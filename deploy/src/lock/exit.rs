@@ -19,10 +19,13 @@ impl Exit {
     }
 
     pub(super) fn not_acquired() -> Self {
-        Self { code: NOT_ACQUIRED, message: Some("the lock is held by somebody else".into()) }
+        Self { code: NOT_ACQUIRED, message: Some("the lock is held by another client".into()) }
     }
 
     pub(super) fn lost() -> Self {
-        Self { code: LOST, message: Some("the lock is not held by this token (any more)".into()) }
+        Self {
+            code: LOST,
+            message: Some("the lock is not held by this token; its lease may have expired".into()),
+        }
     }
 }

@@ -204,7 +204,7 @@ impl<O: Object> Lock<O> {
                     tokio::time::sleep(pause).await;
                     match self.renew(held).await? {
                         Renewed::Yes => return Ok(None),
-                        Renewed::Lost => return Ok(Some("somebody else has taken the lock".to_owned())),
+                        Renewed::Lost => return Ok(Some("another client has acquired the lock".to_owned())),
                         Renewed::Unknown(_) => pause = RETRY + self.random(RETRY),
                     }
                 }
@@ -221,7 +221,7 @@ impl<O: Object> Lock<O> {
 
     /// Gives the lock of `token` back. False: it is somebody else's by now.
     pub async fn release(&self, token: &str) -> Result<bool, LockError> {
-        let mut last = "it was changed again and again".to_owned();
+        let mut last = "it kept being modified concurrently".to_owned();
         for _ in 0..RELEASE_TRIES {
             match self.object.get().await {
                 Ok(Some(Seen { etag, state })) if state.token.as_deref() == Some(token) => {
@@ -241,7 +241,7 @@ impl<O: Object> Lock<O> {
             tokio::time::sleep(RETRY + self.random(RETRY)).await;
         }
         Err(LockError::Unavailable(format!(
-            "the lock could not be given back, and ends with its lease: {last}"
+            "the lock could not be released, and will expire with its lease: {last}"
         )))
     }
 }

@@ -30,37 +30,37 @@ const REQUEST: Duration = Duration::from_secs(10);
 /// Commands about locks. They exit with 75 if the lock could not be had in time, with 76 if it is not, or no longer, ours
 #[derive(Subcommand, Debug)]
 pub enum LockCommand {
-    /// Take a lock, and print its fencing number and the token to renew and release it with
+    /// Acquire a lock, and print its fencing number and the token needed to renew or release it
     Acquire {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Begin a lease anew
+    /// Renew a lock's lease
     Renew {
         #[command(flatten)]
         place: Place,
-        /// As `acquire` printed it
+        /// The token that `acquire` printed
         #[arg(long, value_name = "TOKEN")]
         token: String,
     },
-    /// Give a lock back
+    /// Release a lock
     Release {
         #[command(flatten)]
         place: Place,
-        /// As `acquire` printed it
+        /// The token that `acquire` printed
         #[arg(long, value_name = "TOKEN")]
         token: String,
     },
-    /// Run a command while a lock is held, renewing it; the command finds the fencing number in HAYLOFT_FENCE, is
-    /// killed if the lock is lost, and gives its exit code
+    /// Run a command while holding and renewing a lock. The command gets the fencing number in HAYLOFT_FENCE and is
+    /// killed if the lock is lost. Its exit code is passed on
     Run {
         #[command(flatten)]
         place: Place,
         #[command(flatten)]
         wait: Wait,
-        /// The command and its arguments, behind `--`
+        /// The command and its arguments, after `--`
         #[arg(last = true, required = true, value_name = "CMD")]
         words: Vec<String>,
     },
@@ -69,7 +69,7 @@ pub enum LockCommand {
 /// Where a lock is.
 #[derive(Args, Debug)]
 pub struct Place {
-    /// The object that is the lock, as BUCKET/KEY
+    /// The lock object, as BUCKET/KEY
     #[arg(value_name = "BUCKET/KEY", value_parser = parse_place)]
     lock: (String, String),
     /// S3 endpoint, as http[s]://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: that of --cluster]
@@ -79,7 +79,7 @@ pub struct Place {
     /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --cluster
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// More certificates to trust, in a PEM file
+    /// Additional CA certificates to trust, in a PEM file
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
@@ -90,10 +90,10 @@ pub struct Wait {
     /// How long the lock lasts without being renewed, such as 30s; 2s to 24h
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_lease)]
     lease: Duration,
-    /// Give up after this time, such as 0s or 5m; by default wait for as long as it takes
+    /// Give up after this time, such as 0s or 5m; by default, wait indefinitely
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
-    /// Who wants it, for people who look at the lock [default: host and process]
+    /// Owner name to record in the lock [default: host and process]
     #[arg(long, value_name = "TEXT")]
     owner: Option<String>,
 }
@@ -110,7 +110,7 @@ fn parse_lease(text: &str) -> Result<Duration, String> {
     let (least, most) = state::LEASES;
     match parse_duration(text).map_err(|error| error.to_string())? {
         lease if (least..=most).contains(&lease) => Ok(lease),
-        _ => Err("a lease is 2s to 24h".into()),
+        _ => Err("the lease must be between 2s and 24h".into()),
     }
 }
 

@@ -257,7 +257,7 @@ impl Object for S3Object {
         let (status, etag, body) = answer.map_err(|failed| LockError::Unavailable(failed.why))?;
         match status {
             StatusCode::OK => {
-                let etag = etag.ok_or_else(|| LockError::Unavailable("an answer without an ETag".into()))?;
+                let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;
                 Ok(Some(Seen { etag, state: LockState::parse(&body)? }))
             }
             StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),

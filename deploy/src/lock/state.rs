@@ -35,7 +35,7 @@ pub struct LockState {
 
 /// Why an object is not a lock.
 #[derive(Debug, thiserror::Error)]
-#[error("the object is not a lock that this program understands ({0}): name another key")]
+#[error("the object is not a valid lock ({0}): use another key")]
 pub struct NotALock(String);
 
 impl LockState {

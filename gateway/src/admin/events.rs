@@ -83,7 +83,7 @@ impl Watched {
 impl Admin {
     pub(super) async fn list_events(&self, call: &Call) -> Result<EventList, AdminError> {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
-        let limit: usize = limit.map_err(|_| AdminError::bad("`limit` is not a number"))?;
+        let limit: usize = limit.map_err(|_| AdminError::bad("`limit` must be a number"))?;
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         let failed = |e: crate::domain::ItemError| AdminError::unavailable(e.to_string());
         events.write(items).await.map_err(failed)?;
