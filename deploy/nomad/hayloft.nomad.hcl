@@ -1,6 +1,6 @@
 # A storage node on each of three machines, which have a host volume `hayloft`, and a gateway beside each. The variable
 # `nomad/jobs/hayloft` holds rpc_secret and admin_token (64 hexadecimal digits each). Then, once:
-#   hayloft layout first --nodes 3 --capacity 100G
+#   hayloft layout init --nodes 3 --capacity 100G
 # The image runs as user 10001, so the volume's directory must belong to it on each machine: chown 10001:10001 DIRECTORY
 variable "image" {
   type    = string

@@ -77,8 +77,8 @@ def test_an_empty_root_directory_is_all_it_needs(image: Image) -> None:
         HAYLOFT_ADMIN_API_BIND_ADDR="127.0.0.1:4913",
         HAYLOFT_ADMIN_TOKEN_FILE="/run/secrets/admin_token",
     )
-    image.run("layout", "first", "--nodes", "1", "--capacity", "1G", "--timeout", "1m")
-    assert "stays" in image.run("layout", "first", "--nodes", "1", "--capacity", "1G")
+    image.run("layout", "init", "--nodes", "1", "--capacity", "1G", "--timeout", "1m")
+    assert "stays" in image.run("layout", "init", "--nodes", "1", "--capacity", "1G")
     image.run("health", "--admin-url", "http://127.0.0.1:4915")
     image.run("health")
     key = image.run("--json", "key", "create", "test", "--allow-create-bucket")

@@ -1,6 +1,6 @@
 //! `hayloft bucket origin` and `hayloft bucket export`: migration from another S3 store while the bucket is in use, and export to one.
 
-use super::find::{confirm, find_bucket};
+use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::report::{Report, fields};
 use super::table::shown;
 use crate::client::{Client, read};
@@ -153,10 +153,11 @@ pub struct ExportOptions {
 pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Result<Report> {
     match command {
         OriginCommand::Set { bucket, store, dry_run } => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
             let body = SetBucketOrigin { bucket_id: info.id, origin: store.read(bucket)?, dry_run: *dry_run };
             let json = client.without_timeout().post(Endpoint::SetBucketOrigin, &[], &body).await?;
             let status: BucketOrigin = read(Endpoint::SetBucketOrigin, &json)?;
+            let bucket = info.global_aliases.first().unwrap_or(bucket);
             let from = format!("{} at {}", shown(&body.origin.bucket), shown(&body.origin.endpoint));
             let text = if *dry_run {
                 format!("The key can list {from}. Nothing was changed.\n")
@@ -178,7 +179,8 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
         }
         OriginCommand::Verify { bucket, deep } => verify(client, bucket, *deep).await,
         OriginCommand::Remove { bucket, force, yes } => {
-            let (_, info) = find_bucket(client, bucket).await?;
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let bucket = info.global_aliases.first().unwrap_or(bucket);
             confirm(*yes, &format!("stop using the store from which {bucket} is migrated"))?;
             let body = RemoveBucketOrigin { bucket_id: info.id, incomplete: *force };
             let json = client.without_timeout().post(Endpoint::RemoveBucketOrigin, &[], &body).await?;
@@ -257,7 +259,7 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
 }
 
 pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::Result<Report> {
-    let (_, info) = find_bucket(client, &options.bucket).await?;
+    let (_, info) = find_exact_bucket(client, &options.bucket).await?;
     let to = options.store.read(&options.bucket)?;
     let (client, mut sum, mut warnings) =
         (client.without_timeout(), ExportedObjects::default(), BTreeSet::new());

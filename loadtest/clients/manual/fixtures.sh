@@ -111,7 +111,7 @@ cluster() {
     local starting=$!
     export AWS_ENDPOINT_URL=http://127.0.0.1:3900 AWS_DEFAULT_REGION=hayloft
     machines "$@"
-    hayloft layout first --nodes $(($# + 1)) --capacity 1T >/dev/null
+    hayloft layout init --nodes $(($# + 1)) --capacity 1T >/dev/null
     wait $starting
     healthy
     hayloft key create laptop --allow-create-bucket >/dev/null
