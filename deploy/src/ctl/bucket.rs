@@ -20,7 +20,7 @@ use hayloft_proto::admin::{
 };
 use serde_json::{Value, json};
 
-/// Commands about buckets. BUCKET is a name, an id, or at least 8 digits of an id; read-only commands take any unique prefix of an id.
+/// BUCKET is a name, an id, or at least 8 digits of an id. Read-only commands take any unique id prefix.
 #[derive(Subcommand, Debug)]
 pub enum BucketCommand {
     /// List all buckets

@@ -20,7 +20,8 @@ pub(super) fn confirm(yes: bool, what: &str) -> anyhow::Result<()> {
 
 /// Refuses a partial match: `text` must be one of the names, the id, or a long enough prefix of the id.
 pub(super) fn require_exact(kind: &str, text: &str, id: &str, names: &[String]) -> anyhow::Result<()> {
-    let digits = text.strip_prefix("GK").unwrap_or(text);
+    // Key ids start with HK, or with GK if they were imported from Garage.
+    let digits = text.strip_prefix("HK").or(text.strip_prefix("GK")).unwrap_or(text);
     let is_long_prefix = id.starts_with(text) && digits.len() >= MIN_ID_DIGITS && is_hex(digits);
     anyhow::ensure!(
         id == text || is_long_prefix || names.iter().any(|name| name == text),
