@@ -338,7 +338,7 @@ def test_a_change_of_the_layout_is_shown_before_it_is_done(home: Cluster, operat
     page.get_by_role("button", name="Take the changes back").last.click()
     expect(page.get_by_role("heading", name="Cluster")).to_be_visible()
     page.goto(f"{url(home)}#/events")
-    expect(page.get_by_text("prepared a change of the layout").first).to_be_visible()
+    expect(page.get_by_text("staged a layout change").first).to_be_visible()
     page.close()
 
 
