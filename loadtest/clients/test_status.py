@@ -278,12 +278,12 @@ def test_the_help_suggests_a_command_that_fails_when_degraded() -> None:
 def test_blocks_that_are_lost_everywhere_fail_health_and_verify(tmp_path: pathlib.Path) -> None:
     cluster = Cluster(tmp_path, storage=1, zones=1, gateways=1, replication=1, disks=2).start()
     try:
-        free = cluster.ctl("health")["capacity"]["freeBytes"]
+        free = cluster.ctl("health")["health"]["capacity"]["freeBytes"]
         assert free <= shutil.disk_usage(tmp_path).total and free < 1.5 * shutil.disk_usage(tmp_path).free, "counted once"
         for n in range(20):
             cluster.client().put_object(Bucket="dev", Key=str(n), Body=os.urandom(200_000))
         next(tmp_path.rglob("data2")).rename(tmp_path / "unplugged")
-        wait_for(lambda: "no good copy" in cluster.ctl("health", check=False).stdout)
+        wait_for(lambda: "no good copy" in str(cluster.ctl("health")["problems"]))
         health = cluster.ctl("health", "--strict", check=False)
         assert health.returncode != 0 and "All data is available" not in health.stdout
         assert cluster.ctl("verify", check=False).returncode != 0

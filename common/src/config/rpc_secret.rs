@@ -34,7 +34,7 @@ pub enum RpcSecretError {
     NotHex { length: usize },
     #[error(
         "{words} words are not understood: a secret, and while it is changed `next:SECRET` or `old:SECRET`, and `cluster:ID`; \
-         `hayloft next-secret` writes them"
+         `hayloft rotate-secret` writes them"
     )]
     Words { words: usize },
 }
