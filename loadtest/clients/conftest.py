@@ -119,6 +119,7 @@ class Cluster:
         starts = log.read_text().count("is up")
         self.restart(process, programs)
         wait_for(lambda: log.read_text().count("is up") > starts)
+        wait_for(lambda: self.ctl("status", check=False).returncode == 0)
         wait_for(lambda: all(node["isUp"] for node in self.ctl("status")["nodes"]))
 
     def restart(self, process, programs=BIN):

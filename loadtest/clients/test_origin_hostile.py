@@ -226,7 +226,7 @@ def test_concurrent_reads_fetch_an_object_once(move: Move, in_ranges: bool) -> N
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
         assert all(pool.map(read, range(8)))
     move.wait_until_filled()
-    downloads = [request for request in move.store.requests if request.key == "film"]
+    downloads = [request for request in move.store.requests if (request.method, request.key) == ("GET", "film")]
     assert [request.headers.get("range") for request in downloads if request.headers.get("range") != "bytes=0-0"] == [None]
 
 

@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import ANY
 
 import boto3
 import pytest
@@ -115,9 +116,9 @@ def test_a_folder_that_was_deleted_comes_back(cluster: Cluster, s3: Any, kept: s
     s3.delete_objects(Bucket=kept, Delete={"Objects": [{"Key": f"holidays/{n}"} for n in range(20)]})
     s3.put_object(Bucket=kept, Key="other", Body=b"x")
     restore = ("bucket", "restore", kept, "--at", then, "--prefix", "holidays/")
-    assert cluster.ctl(*restore) == {"restored": 20, "removed": 0}
+    assert cluster.ctl(*restore) == {"restored": 20, "removed": 0, "at": ANY}
     assert refusal(s3.get_object, Bucket=kept, Key="holidays/3") == "NoSuchKey"
-    assert cluster.ctl(*restore, "--yes") == {"restored": 20, "removed": 0}
+    assert cluster.ctl(*restore, "--yes") == {"restored": 20, "removed": 0, "at": ANY}
     assert read(s3, kept, "holidays/3") == b"xxx"
     assert read(s3, kept, "other") == b"x"
     assert "is no date" in cluster.ctl("bucket", "restore", kept, "--at", "soon", check=False).stderr

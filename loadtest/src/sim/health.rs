@@ -22,7 +22,8 @@ const WAIT: Duration = Duration::from_secs(30);
 struct Trial {
     gateway: usize,
     loses_metadata: Option<HostId>,
-    zone: usize,
+    /// The nodes of the zone that is lost.
+    zone: Vec<HostId>,
     wait: Duration,
     /// Changes the facts before they are assessed, to plant a bug.
     tamper: fn(&mut Facts),
@@ -38,8 +39,10 @@ pub(super) async fn check(site: &Site) {
     let mut random = world.rng("health");
     let mut any = |hosts: &[HostId]| hosts.get(random.random_range(0..hosts.len().max(1))).copied();
     let Some(victim) = any(&members) else { return };
-    let zone = world.zone(victim);
-    let elsewhere: Vec<HostId> = members.into_iter().filter(|host| world.zone(*host) != zone).collect();
+    // The status speaks of the layout's zones, which an operator may have chosen differently from the simulated sites.
+    let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
+    let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
+        members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
     // Undetected rot is a lost copy already, and no status can know of it.
     let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
     let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
@@ -49,7 +52,10 @@ pub(super) async fn check(site: &Site) {
     let after = if loses_metadata.is_some() { " after lost metadata" } else { "" };
     *site.counts.lock().entry(format!("health: {outcome}{after}")).or_default() += 1;
     for request in failed.unwrap_or_default() {
-        world.fault(format!("the status said that a zone can fail, but without zone {zone}: {request}"));
+        world.fault(format!(
+            "the status said that a zone can fail, but without that of {}: {request}",
+            world.name(victim)
+        ));
     }
 }
 
@@ -95,9 +101,9 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         }
         tokio::time::sleep(POLL).await;
     }
-    world.log.event(FAULT, format!("zone {} is lost", trial.zone));
-    for host in world.storage_hosts().filter(|host| world.zone(*host) == trial.zone) {
-        world.crash(host, true, 0);
+    world.log.event(FAULT, format!("the zone of the hosts {:?} is lost", trial.zone));
+    for host in &trial.zone {
+        world.crash(*host, true, 0);
     }
     let mut failed = Vec::new();
     if !site.put("t", gateway, "probe/zone", 2 * world.knobs.domain.block_size as u64, 0).await {
@@ -127,7 +133,7 @@ mod tests {
             for key in site.keys() {
                 assert!(site.put("t", 0, &key, 100_000, 0).await);
             }
-            let (zone, wait) = (site.world.zone(1), Duration::from_hours(1));
+            let (zone, wait) = (vec![1], Duration::from_hours(1));
             run(&site, &Trial { gateway: 0, loses_metadata: Some(0), zone, wait, tamper }).await
         })
     }
