@@ -269,11 +269,12 @@ impl Page<'_> {
         })
     }
 
-    /// Whether a version that has no copy was deleted here: it is older than the key's whiteout, before which all were imported.
+    /// Whether a version that has no copy was deleted here: that is recorded, and it is older than the key's whiteout.
     async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         let overlay = &self.comparer.gateway.overlay;
         let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
-        Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date)))
+        Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date))
+            && overlay.whiteouts.has_version(self.comparer.bucket.id(), key, &theirs.etag).await?)
     }
 
     /// Finds imported objects that the origin no longer has: something still writes there, or the store has lost data.

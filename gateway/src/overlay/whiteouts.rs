@@ -2,6 +2,7 @@
 //! under such a key again.
 //!
 //! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is removed.
+//! A second partition records which versions were deleted, so that a verification can tell those from versions that were lost.
 
 use crate::control::types::Bucket;
 use crate::error::DomainError;
@@ -9,6 +10,7 @@ use crate::items::Items;
 use crate::items::error::ItemError;
 use crate::items::types::{K2vDelete, K2vSearch};
 use bytes::Bytes;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Context;
 use hayloft_common::limits::{MAX_K2V_KEY, MAX_LIST_PAGE, MAX_OBJECT_KEY};
@@ -31,6 +33,15 @@ fn domain(error: ItemError) -> DomainError {
     }
 }
 
+fn versions_partition(bucket: BucketId) -> String {
+    format!("{bucket}/versions")
+}
+
+/// Versions have other ids in the origin, so they are recorded by their ETag. That of a delete marker is empty.
+fn version_key(key: &str, etag: &str) -> String {
+    Hash::of(format!("{etag}\n{key}").as_bytes()).to_string()
+}
+
 impl Whiteouts {
     pub(super) fn new(items: Arc<Items>) -> Self {
         Self { items, home: Arc::new(Bucket::system(HOME)) }
@@ -42,8 +53,32 @@ impl Whiteouts {
 
     /// The date of a key's whiteout, in milliseconds.
     pub(crate) async fn date(&self, bucket: BucketId, key: &str) -> Result<Option<u64>, DomainError> {
+        self.read(&bucket.to_string(), key).await
+    }
+
+    /// Whether a version of the key with this ETag was deleted here.
+    pub(crate) async fn has_version(
+        &self,
+        bucket: BucketId,
+        key: &str,
+        etag: &str,
+    ) -> Result<bool, DomainError> {
+        Ok(self.read(&versions_partition(bucket), &version_key(key, etag)).await?.is_some())
+    }
+
+    pub(super) async fn add_version(
+        &self,
+        bucket: BucketId,
+        key: &str,
+        etag: &str,
+        date_ms: u64,
+    ) -> Result<(), DomainError> {
+        self.write(versions_partition(bucket), &version_key(key, etag), date_ms).await
+    }
+
+    async fn read(&self, partition: &str, key: &str) -> Result<Option<u64>, DomainError> {
         let date = |value: &Bytes| value.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
-        match self.items.read(&self.home, &bucket.to_string(), key).await {
+        match self.items.read(&self.home, partition, key).await {
             Ok(item) => Ok(item.get().values().into_iter().flatten().map(date).max()),
             Err(ItemError::NoSuchItem) => Ok(None),
             Err(error) => Err(domain(error)),
@@ -52,7 +87,10 @@ impl Whiteouts {
 
     /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
     pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> Result<(), DomainError> {
-        let partition = bucket.to_string();
+        self.write(bucket.to_string(), key, date_ms).await
+    }
+
+    async fn write(&self, partition: String, key: &str, date_ms: u64) -> Result<(), DomainError> {
         let replaced = match self.items.read(&self.home, &partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
@@ -101,7 +139,10 @@ impl Whiteouts {
     }
 
     pub(crate) async fn clear(&self, bucket: BucketId) -> Result<(), DomainError> {
-        let all = K2vDelete { partition_key: bucket.to_string(), ..K2vDelete::default() };
-        self.items.delete_batch(&self.home, &[all]).await.map(drop).map_err(domain)
+        for partition_key in [bucket.to_string(), versions_partition(bucket)] {
+            let all = K2vDelete { partition_key, ..K2vDelete::default() };
+            self.items.delete_batch(&self.home, &[all]).await.map_err(domain)?;
+        }
+        Ok(())
     }
 }

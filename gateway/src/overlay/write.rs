@@ -18,7 +18,7 @@ use crate::rows::precondition::Condition;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{BlockOwner, Headers};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Overlay {
@@ -99,7 +99,7 @@ impl Overlay {
         only: VersionKind,
     ) -> Result<(), DomainError> {
         if let Some(origin) = self.origin(bucket).await? {
-            Box::pin(self.detach(bucket, &origin, key)).await?;
+            Box::pin(self.record_deletions(bucket, &origin, key, &[name])).await?;
         }
         self.objects.expire_version(bucket, key, name, only).await
     }
@@ -113,9 +113,7 @@ impl Overlay {
             && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
         {
             let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(*bucket).await? };
-            if self.has_version(&bucket, key, VersionName::of(version)).await? {
-                self.detach(&bucket, &origin, key).await?;
-            }
+            self.record_deletions(&bucket, &origin, key, &[VersionName::of(version)]).await?;
         }
         self.objects.purge_version(version, owner).await
     }
@@ -169,21 +167,44 @@ impl Overlay {
         if deletions.iter().any(|deletion| deletion.condition.is_some()) {
             self.copy_up(bucket, key).await?;
         }
+        let names: Vec<VersionName> = deletions.iter().filter_map(|deletion| deletion.version).collect();
+        self.record_deletions(bucket, origin, key, &names).await
+    }
+
+    /// Records that these versions of a key are about to be deleted permanently. Names of no version leave no record.
+    async fn record_deletions(
+        &self,
+        bucket: &Bucket,
+        origin: &Origin,
+        key: &str,
+        names: &[VersionName],
+    ) -> Result<(), DomainError> {
+        let mut etags = BTreeSet::new();
+        for name in names {
+            etags.extend(self.etag_of(bucket, key, *name).await?);
+        }
+        // Without versioning, the origin's object is the version `null` even before it arrives.
         let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
-        for deletion in deletions {
-            let Some(name) = deletion.version else { continue };
-            // Without versioning, the origin's object is the version `null` even before it arrives.
-            if (name == VersionName::Null && !is_versioned) || self.has_version(bucket, key, name).await? {
-                return self.detach(bucket, origin, key).await;
-            }
+        if !etags.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
+            self.detach(bucket, origin, key).await?;
+        }
+        for etag in etags {
+            self.whiteouts.add_version(bucket.id(), key, &etag, self.env.wall_millis()).await?;
         }
         Ok(())
     }
 
-    async fn has_version(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<bool, DomainError> {
+    /// The ETag of a version, which is empty for a delete marker. `None`: there is no such version.
+    async fn etag_of(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        name: VersionName,
+    ) -> Result<Option<String>, DomainError> {
         match self.objects.head_version(bucket, key, Some(name), None).await {
-            Ok(_) | Err(DomainError::DeleteMarker { .. }) => Ok(true),
-            Err(DomainError::NoSuchVersion { .. }) => Ok(false),
+            Ok(head) => Ok(Some(head.version.etag)),
+            Err(DomainError::DeleteMarker { .. }) => Ok(Some(String::new())),
+            Err(DomainError::NoSuchVersion { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
