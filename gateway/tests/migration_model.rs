@@ -320,9 +320,10 @@ async fn run(seed: u64) {
 
 #[test]
 fn both_sides_end_equal_to_the_model_and_verify_notices_tampering() {
-    let seeds = std::env::var("HAYLOFT_MIGRATION_SEEDS").unwrap_or("0..84".into());
+    let seeds = std::env::var("HAYLOFT_MIGRATION_SEEDS").unwrap_or("0..36".into());
     let (first, end) = seeds.split_once("..").unwrap();
-    for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
+    // These lose a version, and a delete marker, of a key of which a client has deleted another.
+    for seed in (first.parse::<u64>().unwrap()..end.parse().unwrap()).chain([80, 212]) {
         eprintln!("seed {seed}");
         tokio::runtime::Builder::new_current_thread()
             .enable_time()

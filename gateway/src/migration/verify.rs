@@ -15,6 +15,7 @@ use crate::limits::FAN_OUT;
 use crate::overlay::history::{History, HistoryCursor, fits_as_noncurrent, histories, history_of};
 use crate::overlay::local::{current, versions_of};
 use crate::overlay::remote::Tokens;
+use crate::overlay::whiteouts::Fingerprint;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::ObjectVersion;
@@ -105,7 +106,7 @@ pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Com
 }
 
 fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
-    (ours.version.size, &ours.version.etag) == (theirs.size, &theirs.etag)
+    (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
 }
 
 /// Takes the local version that has the content of `theirs`. Among several, the date only chooses which one is compared.
@@ -274,7 +275,10 @@ impl Page<'_> {
         let overlay = &self.comparer.gateway.overlay;
         let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
         Ok(date.is_some_and(|date| !overlay.is_later_there(theirs.modified_ms, date))
-            && overlay.whiteouts.has_version(self.comparer.bucket.id(), key, &theirs.etag).await?)
+            && overlay
+                .whiteouts
+                .has_version(self.comparer.bucket.id(), key, &Fingerprint::of(theirs))
+                .await?)
     }
 
     /// Finds imported objects that the origin no longer has: something still writes there, or the store has lost data.

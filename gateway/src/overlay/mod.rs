@@ -16,7 +16,7 @@ mod list;
 pub(crate) mod local;
 mod read;
 pub(crate) mod remote;
-mod whiteouts;
+pub(crate) mod whiteouts;
 mod write;
 
 use crate::control::Control;

@@ -14,6 +14,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Context;
 use hayloft_common::limits::{MAX_K2V_KEY, MAX_LIST_PAGE, MAX_OBJECT_KEY};
+use hayloft_common::schema::ObjectVersion;
 use std::sync::Arc;
 
 const HOME: BucketId = BucketId(*b"hayloft.whiteout");
@@ -37,9 +38,25 @@ fn versions_partition(bucket: BucketId) -> String {
     format!("{bucket}/versions")
 }
 
-/// Versions have other ids in the origin, so they are recorded by their ETag. That of a delete marker is empty.
-fn version_key(key: &str, etag: &str) -> String {
-    Hash::of(format!("{etag}\n{key}").as_bytes()).to_string()
+/// What a version is recorded by, since it has another id in the origin: its ETag, or the date of a delete marker.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fingerprint {
+    Etag(String),
+    Marker(u64),
+}
+
+impl Fingerprint {
+    pub(crate) fn of(version: &ObjectVersion) -> Self {
+        if version.is_marker() { Self::Marker(version.modified_ms) } else { Self::Etag(version.etag.clone()) }
+    }
+
+    fn sort_key(&self, key: &str) -> String {
+        let text = match self {
+            Self::Etag(etag) => format!("etag {etag}\n{key}"),
+            Self::Marker(modified_ms) => format!("marker {modified_ms}\n{key}"),
+        };
+        Hash::of(text.as_bytes()).to_string()
+    }
 }
 
 impl Whiteouts {
@@ -56,24 +73,24 @@ impl Whiteouts {
         self.read(&bucket.to_string(), key).await
     }
 
-    /// Whether a version of the key with this ETag was deleted here.
+    /// Whether this version of the key was deleted here.
     pub(crate) async fn has_version(
         &self,
         bucket: BucketId,
         key: &str,
-        etag: &str,
+        version: &Fingerprint,
     ) -> Result<bool, DomainError> {
-        Ok(self.read(&versions_partition(bucket), &version_key(key, etag)).await?.is_some())
+        Ok(self.read(&versions_partition(bucket), &version.sort_key(key)).await?.is_some())
     }
 
     pub(super) async fn add_version(
         &self,
         bucket: BucketId,
         key: &str,
-        etag: &str,
+        version: &Fingerprint,
         date_ms: u64,
     ) -> Result<(), DomainError> {
-        self.write(versions_partition(bucket), &version_key(key, etag), date_ms).await
+        self.write(versions_partition(bucket), &version.sort_key(key), date_ms).await
     }
 
     async fn read(&self, partition: &str, key: &str) -> Result<Option<u64>, DomainError> {

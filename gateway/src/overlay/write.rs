@@ -4,6 +4,7 @@
 
 use super::history::history_of;
 use super::remote::unexpected;
+use super::whiteouts::Fingerprint;
 use super::{Fetched, Origin, Overlay};
 use crate::blocks::body::Body;
 use crate::control::types::{Bucket, Keeps};
@@ -179,31 +180,31 @@ impl Overlay {
         key: &str,
         names: &[VersionName],
     ) -> Result<(), DomainError> {
-        let mut etags = BTreeSet::new();
+        let mut versions = BTreeSet::new();
         for name in names {
-            etags.extend(self.etag_of(bucket, key, *name).await?);
+            versions.extend(self.fingerprint(bucket, key, *name).await?);
         }
         // Without versioning, the origin's object is the version `null` even before it arrives.
         let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
-        if !etags.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
+        if !versions.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
             self.detach(bucket, origin, key).await?;
         }
-        for etag in etags {
-            self.whiteouts.add_version(bucket.id(), key, &etag, self.env.wall_millis()).await?;
+        for version in versions {
+            self.whiteouts.add_version(bucket.id(), key, &version, self.env.wall_millis()).await?;
         }
         Ok(())
     }
 
-    /// The ETag of a version, which is empty for a delete marker. `None`: there is no such version.
-    async fn etag_of(
+    /// `None`: there is no such version.
+    async fn fingerprint(
         &self,
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-    ) -> Result<Option<String>, DomainError> {
+    ) -> Result<Option<Fingerprint>, DomainError> {
         match self.objects.head_version(bucket, key, Some(name), None).await {
-            Ok(head) => Ok(Some(head.version.etag)),
-            Err(DomainError::DeleteMarker { .. }) => Ok(Some(String::new())),
+            Ok(head) => Ok(Some(Fingerprint::of(&head.version))),
+            Err(DomainError::DeleteMarker { modified_ms, .. }) => Ok(Some(Fingerprint::Marker(modified_ms))),
             Err(DomainError::NoSuchVersion { .. }) => Ok(None),
             Err(error) => Err(error),
         }
