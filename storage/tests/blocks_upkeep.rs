@@ -2,11 +2,12 @@
 //! unreadable, and what is not needed goes.
 use crate::blocks_support::cluster::*;
 use crate::blocks_support::{block, memory};
-use hayloft_common::env::{BlockingJob, Clock, Env, TaskFuture, TaskHandle, Tasks};
+use hayloft_common::env::{BlockingJob, Clock, Entropy, Env, TaskFuture, TaskHandle, Tasks};
 use hayloft_common::hash::Hash;
 use hayloft_proto::body::Body;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::sync::DiskPosition;
+use hayloft_storage::blocks::Purpose;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
@@ -55,27 +56,47 @@ impl Clock for Jumping {
     }
 }
 
+/// Disk ids are random and decide where blocks go, so a failure can only be repeated with seeded randomness.
+struct Seeded(AtomicU64);
+
+impl Entropy for Seeded {
+    fn fill(&self, bytes: &mut [u8]) {
+        for chunk in bytes.chunks_mut(32) {
+            let next = Hash::of(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+            chunk.copy_from_slice(&next.as_bytes()[..chunk.len()]);
+        }
+    }
+}
+
 /// A node alone, holding everything, whose process can be killed.
 struct Alone {
     machine: Machine,
     disks: Vec<MemoryDisk>,
     tasks: Arc<Killable>,
+    entropy: Arc<Seeded>,
     running: Option<Running>,
     began: tokio::time::Instant,
 }
 
 impl Alone {
     async fn start(disks: &[MemoryDisk], used: usize) -> Self {
+        Self::start_seeded(disks, used, 0).await
+    }
+
+    async fn start_seeded(disks: &[MemoryDisk], used: usize, seed: u64) -> Self {
+        let entropy = Arc::new(Seeded(AtomicU64::new(seed << 32)));
         let machine = Machine::new(disks[..used].iter().map(memory).collect());
         let began = tokio::time::Instant::now();
-        let mut alone = Self { machine, disks: disks.to_vec(), tasks: Arc::default(), running: None, began };
+        let mut alone =
+            Self { machine, disks: disks.to_vec(), tasks: Arc::default(), entropy, running: None, began };
         alone.restart().await;
         alone
     }
 
     async fn restart(&mut self) {
         self.tasks = Arc::default();
-        let env = Env { tasks: self.tasks.clone(), clock: Arc::new(Jumping(self.began)), ..Env::real() };
+        let clock = Arc::new(Jumping(self.began));
+        let env = Env { tasks: self.tasks.clone(), clock, entropy: self.entropy.clone(), ..Env::real() };
         let running = self.machine.start_in(env).await;
         join(std::slice::from_ref(&running)).await;
         self.running = Some(running);
@@ -165,7 +186,7 @@ async fn all_readable(node: &Arc<Node>, live: &BTreeMap<u64, Hash>) {
 /// Crashes the disks after `step` operations of the upheaval.
 async fn crash_at(step: u64, seed: u64) -> bool {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
-    let mut alone = Alone::start(&disks, 1).await;
+    let mut alone = Alone::start_seeded(&disks, 1, seed).await;
     let mut live = BTreeMap::new();
     for seed in 0..60 {
         assert!(put(alone.node(), seed).await);
@@ -209,6 +230,33 @@ async fn no_crash_at_any_step_loses_a_block_that_is_referred_to() {
         step += if step < 150 { 31 } else { step / 3 };
     }
     assert!(step > 200, "the upheaval takes {step} steps");
+}
+
+/// A crash between writing a block and committing its index entry leaves such bytes behind.
+#[tokio::test(start_paused = true)]
+async fn a_block_written_over_unindexed_bytes_is_counted_once() {
+    let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
+    let mut alone = Alone::start(&disks, 2).await;
+    for seed in 0..12 {
+        let (hash, envelope) = block(seed, len_of(seed));
+        let store = &alone.node().blocks.store;
+        for disk in store.disks() {
+            store.put_to(disk.disk, Purpose::Keep, hash, envelope.clone()).await.unwrap();
+        }
+    }
+    alone.crash(0).await;
+    // Written by clients, and then by a rebalance, which moves the second disk's blocks onto leftovers on the first.
+    for seed in 0..12 {
+        assert!(put(alone.node(), seed).await);
+    }
+    let counted = async |node: &Node| -> Vec<u64> {
+        node.blocks.store.stats().await.unwrap().iter().map(|disk| disk.blocks).collect()
+    };
+    assert_eq!(counted(alone.node()).await.iter().sum::<u64>(), 12);
+    alone.machine.disks[1].read_only = true;
+    alone.crash(1).await;
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    assert_eq!(counted(alone.node()).await.iter().max(), Some(&12));
 }
 
 #[tokio::test(start_paused = true)]

@@ -271,7 +271,6 @@ impl Volume {
     ) -> Result<Location, BlockError> {
         self.refresh();
         self.need_writable(purpose)?;
-        let existed = self.disk.exists(&plain_path(&hash).1).unwrap_or(false);
         let how = Writing { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
         let location = self
             .plain
@@ -280,9 +279,9 @@ impl Volume {
         self.event(Event::WriteWorked);
         // A failed sync of another writer ends trust in this write too.
         self.need_trust()?;
-        if !existed {
-            self.usage.lock().add(&location);
-        }
+        // Counted even if it replaced a file: that may have been left by a crash, with no index entry and so uncounted.
+        // The caller, who knows the index, subtracts an entry that it replaces.
+        self.usage.lock().add(&location);
         Ok(location)
     }
 

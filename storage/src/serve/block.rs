@@ -117,7 +117,7 @@ impl Service {
                 let written = self.node.blocks.store.put_with_note(purpose, block, envelope, encoded).await;
                 let location = written?;
                 stray.lies_at(location);
-                replaced = before.filter(|before| !before.same_place(&location));
+                replaced = before;
                 let job = Job::block(note.write, index_entry(block, &location));
                 if takes_note { taking.job(&location, job) } else { job }
             }

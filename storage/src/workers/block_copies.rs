@@ -77,8 +77,10 @@ pub(super) async fn store(
     stray.lies_at(new);
     node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
     stray.committed();
-    if let Some(old) = old.filter(|old| !old.same_place(&new)) {
-        free(node, &block, &old).await;
+    match old {
+        Some(old) if old.same_place(&new) => node.blocks.store.forget(&old),
+        Some(old) => free(node, &block, &old).await,
+        None => {}
     }
     Ok(len)
 }
@@ -130,6 +132,7 @@ pub(super) async fn relocate(
     let new = in_time(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
     if new.same_place(from) {
         stray.committed();
+        node.blocks.store.forget(&new);
         return Ok(Moved::NotThere);
     }
     stray.lies_at(new);
