@@ -1,0 +1,139 @@
+#!/usr/bin/env bash
+# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about 20 minutes. Needs root and an idle machine.
+#
+#     loadtest/benchmarks.sh [SECTION...]
+#
+# The sections are the functions in `sections` below; the default is all. Each writes its tables to target/benchmarks/SECTION.txt.
+# HAYLOFT_BIN names a directory with programs that are already built, HAYLOFT_STORES one that stores.sh has filled.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+sections=(stores one_client contention writes migration wan outage recovery)
+results=$PWD/target/benchmarks
+work=$(mktemp -d)
+clusters=()
+
+if [ -z "${HAYLOFT_BIN:-}" ]; then
+    # Separately: the load tester would turn on the simulator's hooks in the daemons.
+    cargo build --release --locked -p hayloft
+    cargo build --release --locked -p hayloft-loadtest
+fi
+[ -n "${HAYLOFT_STORES:-}" ] || loadtest/stores.sh target/stores garage minio seaweedfs
+PATH=${HAYLOFT_BIN:-$PWD/target/release}:$PATH
+peers=${HAYLOFT_STORES:-$PWD/target/stores}
+
+# Starts a cluster in $work/$1, with the further arguments of `hayloft dev`. Its cluster file is $work/$1.json.
+start_cluster() {
+    rm -f "$work/$1.json"
+    hayloft dev --dir "$work/$1" --json "$work/$1.json" "${@:2}" >"$work/$1.log" 2>&1 &
+    clusters+=($!)
+    until [ -s "$work/$1.json" ]; do
+        kill -0 $! || { cat "$work/$1.log" >&2; exit 1; }
+        sleep 0.2
+    done
+}
+
+stop_clusters() {
+    [ ${#clusters[@]} = 0 ] || { kill "${clusters[@]}"; wait "${clusters[@]}"; } || true
+    clusters=()
+}
+
+clean_up() {
+    stop_clusters
+    ! mountpoint -q "$work/device" || umount "$work/device"
+    rm -rf "${work:?}"/*
+    sync
+}
+trap 'clean_up; rmdir "$work"' EXIT
+
+# Prints field $2 of the S3 access of cluster $1; of a list, the first entry.
+s3_field() {
+    python3 -c 'import json, sys; v = json.load(sys.stdin)["s3"][sys.argv[1]]; print(v[0] if isinstance(v, list) else v)' "$2" <"$work/$1.json"
+}
+
+stores() {
+    hayloft-loadtest beside --peer garage="$peers/garage" --peer minio="$peers/minio" --peer seaweedfs="$peers/seaweedfs" \
+        --seconds 2 --warm-up 0.5 --medium-count 8 --list-keys 3000 --only put/,get/,1MiB,64MiB,list
+}
+
+one_client() {
+    start_cluster cluster
+    hayloft-loadtest bench --cluster "$work/cluster.json" --seconds 2 --warm-up 0.5 --concurrency 1 --only put/,get/,k2v
+    hayloft-loadtest bench --cluster "$work/cluster.json" --seconds 2 --warm-up 0.5 --concurrency 64 --only k2v
+}
+
+contention() {
+    hayloft-loadtest race --rounds 200 --hot-seconds 10 --seed 6
+}
+
+# Counted at a loop device, which nothing else uses, so that the file system's journal is included.
+writes() {
+    local preallocate device
+    for preallocate in never always; do
+        truncate --size 8G "$work/image"
+        mkfs.ext4 -q -E lazy_itable_init=0,lazy_journal_init=0 "$work/image"
+        mkdir "$work/device"
+        mount -o loop "$work/image" "$work/device"
+        device=$(basename "$(findmnt --noheadings --output SOURCE "$work/device")")
+        start_cluster device/cluster --storage 1
+        stop_clusters
+        sed -i "1i data_preallocate = \"$preallocate\"" "$work/device/cluster/storage1/config.toml"
+        start_cluster device/cluster --storage 1
+        echo "data_preallocate = $preallocate"
+        cp "$work/device/cluster.json" "$work/cluster.json"
+        hayloft-loadtest writes --cluster "$work/cluster.json" --device "$device"
+        clean_up
+    done
+}
+
+# Fills a one-node cluster by the arguments of `bench`, and times its migration into a cluster of three copies.
+migrate() {
+    local began
+    start_cluster old --storage 1
+    start_cluster new
+    hayloft-loadtest bench --cluster "$work/old.json" --keep "$@" >/dev/null
+    hayloft --cluster "$work/new.json" bucket create migrated >/dev/null
+    began=$EPOCHREALTIME
+    HAYLOFT_OTHER_SECRET=$(s3_field old secret_key) hayloft --cluster "$work/new.json" bucket origin set migrated \
+        --url "$(s3_field old endpoints)" --from "$(s3_field old bucket)" --region "$(s3_field old region)" \
+        --key "$(s3_field old access_key)" >/dev/null
+    until hayloft --cluster "$work/new.json" bucket origin status migrated --json | grep -q '"filled": *true'; do
+        sleep 0.2
+    done
+    awk "BEGIN { printf \"migrated in %.1f s\n\", $EPOCHREALTIME - $began }"
+    hayloft --cluster "$work/new.json" bucket origin status migrated | grep Fetched
+    clean_up
+}
+
+migration() {
+    migrate --only list --list-keys 10000
+    migrate --only upload/64MiB --medium-count 16
+}
+
+wan_3dc() {
+    hayloft-loadtest wan --topology 3dc --sysctl net.ipv4.tcp_slow_start_after_idle=0 "$@"
+}
+
+wan() {
+    wan_3dc --workload latency --calls 20 --small --peer garage="$peers/garage"
+    wan_3dc --workload bytes --calls 10
+}
+
+outage() {
+    wan_3dc --workload mixed --rate 50 --seconds 60 --event "15s cut dc2" --event "45s heal dc2"
+}
+
+recovery() {
+    hayloft-loadtest scenario lost-disk --mib 1024 --seed 1
+    hayloft-loadtest scenario dead-node lost-zone power-cut --seed 1
+}
+
+mkdir -p "$results"
+[ $# -gt 0 ] || set -- "${sections[@]}"
+for section; do
+    [[ " ${sections[*]} " = *" $section "* ]] || { echo "unknown section \"$section\": choose from ${sections[*]}" >&2; exit 2; }
+    printf '\n== %s (%(%H:%M:%S)T)\n' "$section" -1
+    # Not a pipeline, which would hide the section's clusters from `clean_up`.
+    "$section" > >(tee "$results/$section.txt")
+    clean_up
+done
