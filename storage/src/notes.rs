@@ -218,16 +218,8 @@ pub struct Found {
 /// so it only logs an error and keeps the checkpoint.
 pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> Result<Found, MetaError> {
     let others = layout.storage_nodes().len() > 1;
-    let mut marks = Vec::new();
-    engine.scan(Space::Node, &KeyRange::prefix(MARK), Direction::Forward, &mut |_, value| {
-        match Location::decode(value) {
-            Ok(mark) => marks.push(mark),
-            Err(error) => tracing::error!(%error, "the mark of a disk's notes is damaged"),
-        }
-        Step::Next
-    })?;
     let mut found = Found::default();
-    for mark in marks {
+    for mark in read_checkpoints(engine, others)? {
         let late_key = [LATE, &mark.disk.0.to_be_bytes()].concat();
         let was_late = engine.get(Space::Node, &late_key)?.is_some();
         let read = blocks
@@ -266,6 +258,35 @@ pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> 
         }
     }
     Ok(found)
+}
+
+/// Returns the intact checkpoints.
+///
+/// Without its checkpoint, a disk's notes cannot be replayed: starting too early could restore rows whose tombstones have been garbage
+/// collected. Acknowledged rows may then be missing, so a corrupt checkpoint marks the metadata as untrusted if `has_peers`.
+fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location>, MetaError> {
+    let (mut intact, mut corrupt) = (Vec::new(), Batch::new());
+    engine.scan(Space::Node, &KeyRange::prefix(MARK), Direction::Forward, &mut |key, value| {
+        match Location::decode(value) {
+            Ok(mark) if mark_key(mark.disk) == key => intact.push(mark),
+            _ => {
+                let disk = key.get(MARK.len()..).unwrap_or_default();
+                tracing::error!(
+                    disk = hex::encode(disk),
+                    "a disk's write-ahead checkpoint is corrupt, so the last writes before this start may be missing on this node"
+                );
+                corrupt.delete(Space::Node, key.to_vec());
+                corrupt.delete(Space::Node, [LATE, disk].concat());
+            }
+        }
+        Step::Next
+    })?;
+    if has_peers && !corrupt.is_empty() {
+        // In this order, so that a crash in between cannot erase the evidence.
+        doubt(engine, "a write-ahead checkpoint is corrupt")?;
+        engine.commit(corrupt, true)?;
+    }
+    Ok(intact)
 }
 
 /// Whether the notes of a late disk can no longer be replayed, because the engine only takes writes of the current layout epoch.

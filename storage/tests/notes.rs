@@ -15,6 +15,7 @@ use hayloft_proto::message::block::{GetBlock, PutBlock, PutWhole};
 use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::disk::MemoryDisk;
+use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step};
 use hayloft_storage::node::Node;
 use hayloft_storage::workers::note_marks;
 use std::sync::Arc;
@@ -220,6 +221,42 @@ fn a_node_waits_for_the_disk_that_knows_what_it_acknowledged_last() {
         }
         assert!(node.control.layout_store.lost().is_empty(), "nothing had to be fetched again");
     });
+}
+
+#[test]
+fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
+    let corruptions: [fn(&mut Vec<u8>); 3] = [
+        |value| value.truncate(3),
+        // An unknown format.
+        |value| value[0] = 0xff,
+        // A valid position, but on another disk.
+        |value| value[1] ^= 1,
+    ];
+    for corrupt in corruptions {
+        let (machines, disk) = without_its_disk();
+        disk.plug_in();
+        let checkpoints = |engine: &dyn Engine| {
+            let mut found = Vec::new();
+            let mut visit = |key: &[u8], value: &[u8]| {
+                found.push((key.to_vec(), value.to_vec()));
+                Step::Next
+            };
+            engine.scan(Space::Node, &KeyRange::prefix(b"notes:"), Direction::Forward, &mut visit).unwrap();
+            found
+        };
+        let engine = machines[0].metadata.open();
+        let (key, mut value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
+        corrupt(&mut value);
+        let mut batch = Batch::new();
+        batch.put(Space::Node, key, value);
+        engine.commit(batch, true).unwrap();
+        drop(engine);
+        run(async {
+            let node = machines[0].start().await.node;
+            assert!(!is_member(&node) && !node.control.layout_store.lost().is_empty());
+            assert_eq!(checkpoints(&*node.rows.engine), [], "the next start must not discard the rows again");
+        });
+    }
 }
 
 #[test]
