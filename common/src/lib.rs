@@ -31,4 +31,5 @@ pub mod service;
 pub mod slice;
 pub mod stamp;
 pub mod telemetry;
+pub mod throttle;
 pub mod times;

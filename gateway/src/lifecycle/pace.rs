@@ -2,16 +2,17 @@
 //! concurrency. While the gateway is idle, it works for four fifths.
 
 use hayloft_common::env::Env;
+use hayloft_common::throttle::DutyCycle;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of concurrent deletions: while clients are active, and while the gateway is idle.
 const AT_ONCE: (usize, usize) = (4, 16);
-/// The ratio of sleeping to working time while clients are active, and of working to sleeping time while the gateway is idle.
-const REST: u32 = 4;
-const LEAST_REST: Duration = Duration::from_millis(20);
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const WHILE_ACTIVE: DutyCycle = DutyCycle::new(1, 4).at_least(MIN_PAUSE);
+const WHILE_IDLE: DutyCycle = DutyCycle::new(4, 1).at_least(MIN_PAUSE);
 /// The minimum window over which requests are counted. Up to one request per second counts as idle, because monitoring causes that many.
-const LOOK: Duration = Duration::from_secs(1);
+const LOAD_WINDOW: Duration = Duration::from_secs(1);
 
 /// Returns the number of requests that this gateway has served so far.
 pub type Answered = Arc<dyn Fn() -> u64 + Send + Sync>;
@@ -23,7 +24,7 @@ pub(super) struct Pace {
     /// The start of the current window, and the request count at that time.
     counted: (Duration, u64),
     /// Whether the gateway was idle in the last window.
-    alone: bool,
+    is_idle: bool,
     /// When the last sleep ended.
     began: Duration,
 }
@@ -35,27 +36,26 @@ impl Pace {
             env: env.clone(),
             answered: answered.clone(),
             counted: (now, answered()),
-            alone: false,
+            is_idle: false,
             began: now,
         }
     }
 
     pub(super) fn at_once(&self) -> usize {
-        if self.alone { AT_ONCE.1 } else { AT_ONCE.0 }
+        if self.is_idle { AT_ONCE.1 } else { AT_ONCE.0 }
     }
 
     /// Sleeps in proportion to the time spent working since the last sleep.
     pub(super) async fn rest(&mut self) {
         let (now, (since, before)) = (self.env.now(), self.counted);
         let passed = now.saturating_sub(since);
-        if passed >= LOOK {
+        if passed >= LOAD_WINDOW {
             let answered = (self.answered)();
-            self.alone = answered.saturating_sub(before) <= passed.as_secs();
+            self.is_idle = answered.saturating_sub(before) <= passed.as_secs();
             self.counted = (now, answered);
         }
-        let took = now.saturating_sub(self.began);
-        let rest = if self.alone { took / REST } else { took * REST };
-        tokio::time::sleep(rest.max(LEAST_REST)).await;
+        let cycle = if self.is_idle { WHILE_IDLE } else { WHILE_ACTIVE };
+        tokio::time::sleep(cycle.pause_after(now.saturating_sub(self.began))).await;
         self.began = self.env.now();
     }
 }

@@ -17,6 +17,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::place_of_block;
+use hayloft_common::throttle::DutyCycle;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::fanout;
@@ -29,8 +30,10 @@ use std::time::Duration;
 const MANY: usize = 256;
 /// Bytes read for one question.
 const STRETCH: u64 = 32 << 20;
-/// The same while clients use the node, and its longest rest behind that.
-const BESIDE_CLIENTS: (u64, Duration) = (4 << 20, Duration::from_secs(1));
+/// The bytes read per request while clients use the node.
+const BATCH_BYTES_IN_USE: u64 = 4 << 20;
+/// While clients use the node, they get the disk half of the time.
+const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
 /// What a hard disk reads in the time that it needs to seek a block and read it.
 const BLOCK_WORTH: u64 = 3 << 20;
 /// What may be read of a disk in vain.
@@ -41,11 +44,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
 pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
-    let gives_way = node.asked_by_client.is_recent(began);
-    let bytes = if gives_way { BESIDE_CLIENTS.0 } else { STRETCH };
+    let is_throttled = node.asked_by_client.is_recent(began);
+    let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { STRETCH };
     let reply = node.blocking(move |node| next_stretch(node, from, bytes)).await?;
-    if gives_way {
-        tokio::time::sleep(node.env.now().saturating_sub(began).min(BESIDE_CLIENTS.1)).await;
+    if is_throttled {
+        tokio::time::sleep(THROTTLE.pause_after(node.env.now().saturating_sub(began))).await;
     }
     Ok(reply)
 }

@@ -31,6 +31,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::schema::{TableId, place_of_block};
+use hayloft_common::throttle::BandwidthLimiter;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, FanoutError};
@@ -78,7 +79,7 @@ struct State {
     /// Blocks without live reference, and when they were queued: they need no second look before their time.
     waiting: BTreeMap<Hash, u64>,
     /// Until then (monotonic) the bandwidth is used up.
-    free_at: Duration,
+    bandwidth: BandwidthLimiter,
     /// Usual length of a block, for those whose length is unknown.
     usual: u64,
     /// The nodes that read ahead for this one.
@@ -363,7 +364,7 @@ impl Resync {
             return;
         }
         loop {
-            let wait = self.0.lock().free_at.saturating_sub(node.env.now());
+            let wait = self.0.lock().bandwidth.delay(node.env.now());
             if wait.is_zero() {
                 return;
             }
@@ -371,14 +372,13 @@ impl Resync {
         }
     }
 
-    /// Every byte that came puts off the next fetch.
+    /// Accounts for fetched bytes, which delay the next fetch if `resync_bandwidth` is set.
     fn use_bandwidth(&self, background: &Arc<Background>, bytes: u64) {
         let node = &background.node;
         let mut state = self.0.lock();
         state.usual = (state.usual * 7 + bytes) / 8;
         if let Some(rate) = background.settings.resync_bandwidth {
-            let cost = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
-            state.free_at = state.free_at.max(node.env.now()) + cost;
+            state.bandwidth.record(node.env.now(), bytes, rate);
         }
     }
 

@@ -1,12 +1,13 @@
 //! The run loop of background workers: scheduling, pausing, throttling, and backoff after errors.
 //!
-//! The throttle is a duty cycle. While the node is in use, a worker sleeps after each step for the step's duration multiplied by the
+//! The throttle is a [`DutyCycle`]. While the node is in use, a worker sleeps after each step for the step's duration multiplied by the
 //! worker's *tranquility*. On an idle node it runs at full speed.
 
 use super::background::Background;
 use super::error::WorkerError;
 use super::registry::{Report, Slot};
 use hayloft_common::env::BackOff;
+use hayloft_common::throttle::DutyCycle;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ async fn run(background: Arc<Background>, worker: impl Worker, slot: Arc<Slot>) 
         let pause = slot.report.change(|status| {
             let pause = match &done {
                 Ok(Next::Again) if background.node.is_in_use() => {
-                    now.saturating_sub(began) * slot.tranquility()
+                    DutyCycle::new(1, slot.tranquility()).pause_after(now.saturating_sub(began))
                 }
                 Ok(Next::Again) => Duration::ZERO,
                 Ok(Next::After(pause)) => *pause,
