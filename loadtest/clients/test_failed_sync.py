@@ -28,14 +28,14 @@ def test_a_node_trusts_nothing_after_a_failed_sync(own_cluster: Cluster, tmp_pat
             assert time.monotonic() < end, log.read_text()[-3000:]
             s3.put_object(Bucket=bucket, Key="while it fails", Body=b"hay")
             time.sleep(0.1)
-        assert process.returncode == 1 and "takes no more writes" in log.read_text()
+        assert process.returncode == 1 and "no longer accepts writes" in log.read_text()
     finally:
         process.kill()
         process.wait()
     cluster.restart(victim)
     said = cluster.dir / f"{victim['name']}.restarted.log"
     end = time.monotonic() + 60
-    while "may lack what this node has acknowledged" not in said.read_text():
+    while "may be missing writes that this node acknowledged" not in said.read_text():
         assert time.monotonic() < end, said.read_text()[-3000:]
         time.sleep(0.1)
     # It pulls everything anew, which begins when nothing old can be on its way any more; the others serve meanwhile.

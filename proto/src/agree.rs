@@ -39,16 +39,19 @@ pub enum AgreeError {
     Invalid(#[from] InvalidLayout),
     /// The epoch was given to something else, which is adopted here by now.
     #[error(
-        "someone else changed the layout at the same time (version {} is in force); look at it again",
+        "the layout was changed concurrently (version {} is now in force); review it with `hayloft layout show` and try again",
         layout.current.version
     )]
     Conflict { layout: Box<ActiveLayout> },
     /// It may still come into force: see [`Step::Unreachable`].
-    #[error("nodes {} have to agree and do not answer", names(missing))]
+    #[error(
+        "the layout change needs the agreement of nodes {}, which do not respond; bring them back online and try again",
+        names(missing)
+    )]
     Unreachable { missing: Vec<NodeId> },
-    #[error("node {} refuses the layout: {why}", node.short())]
+    #[error("node {} rejected the layout: {why}", node.short())]
     Refused { node: NodeId, why: String },
-    #[error("too many propose a layout at the same time; try again")]
+    #[error("too many concurrent layout proposals; try again")]
     Contended,
 }
 
@@ -130,7 +133,7 @@ impl Agreement {
             let step = match result {
                 Ok(reply) => proposer.on_prepare(node, ballot, reply),
                 Err(error) => {
-                    tracing::debug!(node = %node.short(), %error, "no answer on a layout proposal");
+                    tracing::debug!(node = %node.short(), %error, "no response to a layout proposal");
                     proposer.fail(node)
                 }
             };
@@ -203,7 +206,7 @@ impl Agreement {
         let all = async {
             while let Some((node, result)) = calls.next().await {
                 if let Err(error) = result {
-                    tracing::info!(node = %node.short(), %error, "not told of the new layout; gossip will");
+                    tracing::info!(node = %node.short(), %error, "cannot send the new layout to a node; it will receive it by gossip");
                 }
             }
         };

@@ -98,7 +98,7 @@ impl AnswerOnDrop {
 impl Drop for AnswerOnDrop {
     fn drop(&mut self) {
         let answer = self.answer.take().unwrap_or_else(|| {
-            Err(RpcError::internal("the handler stopped without an answer; see the peer's log"))
+            Err(RpcError::internal("the request handler stopped without a response; see the peer's log"))
         });
         // A closed connection takes no answer.
         let _ = self.commands.send(Command::Respond { stream: self.stream, answer });
@@ -186,8 +186,8 @@ impl Answerer<'_> {
                 return Ok((head, body));
             }
             let length = head.len();
-            tracing::error!(peer = %self.peer, length, cap, "an answer is larger than the peer takes");
-            Err(RpcError::internal(format!("answer of {length} bytes, over the limit of {cap}")))
+            tracing::error!(peer = %self.peer, length, cap, "a response exceeds the peer's size limit");
+            Err(RpcError::internal(format!("the response of {length} bytes exceeds the limit of {cap}")))
         });
         match answer {
             Ok((head, body)) => {
@@ -219,7 +219,7 @@ impl Answerer<'_> {
             Event::GoAway { code, reason } => {
                 if code == GOAWAY_VIOLATION {
                     let reason = String::from_utf8_lossy(&reason).into_owned();
-                    tracing::warn!(peer = %self.peer, reason, "the peer closes the connection: it says we broke the protocol");
+                    tracing::warn!(peer = %self.peer, reason, "the peer is closing the connection, reporting a protocol violation by this node");
                 }
             }
             // `sweep` drops a cancelled call; the others go to the calling end only.

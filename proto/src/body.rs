@@ -20,15 +20,15 @@ const CHANNEL_CHUNKS: usize = 4;
 /// Why a body cannot be read to its end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
-    #[error("the body's source stopped before its end")]
+    #[error("the body ended prematurely")]
     Truncated,
-    #[error("the body's source failed: {0}")]
+    #[error("cannot read the body: {0}")]
     Failed(String),
-    #[error("the connection broke in the middle of the body: {0}")]
+    #[error("the connection was lost while transferring the body: {0}")]
     Disconnected(String),
     #[error("the body has {got} bytes or more, its declared length is {declared}")]
     WrongLength { declared: u64, got: u64 },
-    #[error("the body is longer than the {limit} bytes allowed here")]
+    #[error("the body exceeds the limit of {limit} bytes")]
     TooLong { limit: usize },
 }
 
@@ -43,7 +43,7 @@ impl From<BodyError> for RpcError {
 
 /// The reader is gone: nobody wants the rest of the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("nobody reads this body any more")]
+#[error("the receiver stopped reading the body")]
 pub struct BodyClosed;
 
 #[derive(Debug)]

@@ -68,7 +68,7 @@ impl Line {
         let cap = self.agreed.params.max_head as usize;
         if request.head.len() > cap {
             return Err(RpcError::bad_request(format!(
-                "request head of {} bytes, the peer takes up to {cap}",
+                "the request header of {} bytes exceeds the peer's limit of {cap}",
                 request.head.len()
             )));
         }
@@ -164,7 +164,7 @@ impl Caller {
         }
         self.fail_all(&why.to_string());
         if why.is_violation() {
-            tracing::warn!(peer = %self.peer, error = %why, "closing a connection: the peer broke the protocol");
+            tracing::warn!(peer = %self.peer, error = %why, "closing a connection: protocol violation by the peer");
         }
         let farewell = why.farewell();
         self.tell(why);
@@ -231,9 +231,9 @@ impl Caller {
             Command::Call(call) => {
                 let queued = self.link.conn.queued_bytes() + call.request.head.len();
                 if self.waiting.len() >= self.limits.max_queued_calls {
-                    refuse(*call, format!("{} calls wait for this peer", self.waiting.len()));
+                    refuse(*call, format!("{} calls are queued for this peer", self.waiting.len()));
                 } else if queued > self.limits.max_queued_bytes {
-                    refuse(*call, format!("{queued} bytes wait to be sent to this peer"));
+                    refuse(*call, format!("{queued} bytes are queued for this peer"));
                 } else {
                     self.waiting.push_back(call);
                 }
@@ -298,8 +298,9 @@ impl Caller {
                 }
                 let Some(reply) = call.reply.take() else { return };
                 let answer = if error {
-                    Err(RpcError::decode(&head)
-                        .unwrap_or_else(|e| RpcError::internal(format!("unreadable error: {e}"))))
+                    Err(RpcError::decode(&head).unwrap_or_else(|e| {
+                        RpcError::internal(format!("cannot decode the peer's error: {e}"))
+                    }))
                 } else {
                     match (body, self.commands.upgrade()) {
                         (Some(follows), Some(commands)) => {
@@ -340,7 +341,7 @@ impl Caller {
             Event::GoAway { code, reason } => {
                 let reason = String::from_utf8_lossy(&reason).into_owned();
                 if code == GOAWAY_VIOLATION {
-                    tracing::warn!(peer = %self.peer, reason, "the peer closes the connection: it says we broke the protocol");
+                    tracing::warn!(peer = %self.peer, reason, "the peer is closing the connection, reporting a protocol violation by this node");
                 }
                 self.retire();
             }

@@ -53,7 +53,7 @@ const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// An operation failed without reaching a decision.
 #[derive(Debug, thiserror::Error)]
-#[error("{why}{}", if *maybe_written { " (it may have been carried out)" } else { "" })]
+#[error("{why}{}", if *maybe_written { " (the write may have taken effect)" } else { "" })]
 pub struct CasError {
     pub why: Why,
     /// If true, some node may hold the row, so the write may have taken effect or may do so later. If false, it never will.
@@ -65,7 +65,7 @@ pub struct CasError {
 pub enum Why {
     #[error(transparent)]
     Nodes(#[from] FanoutError),
-    #[error("too many write the same row at once; try again")]
+    #[error("write conflict: too many concurrent writes to the same row; try again")]
     Contended,
     #[error("the row cannot be written conditionally: {0}")]
     Row(String),
@@ -216,7 +216,7 @@ impl Operation {
         match first {
             Some(Ok(Some(row))) if row.stamp() == self.stamp() => {}
             Some(Err(error)) => return Err(self.failed(Why::Row(error.to_string()))),
-            _ => return Err(self.failed(Why::Row("it is not the row of this try".into()))),
+            _ => return Err(self.failed(Why::Row("the row does not belong to this attempt".into()))),
         }
         if self.is_stale() {
             self.proposer.restart();
@@ -297,7 +297,7 @@ impl Operation {
                 Next::Accept(what) => {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
                     let rows = self.row().map(|row| self.along.stay(row, what, stamp, was_tried));
-                    let rows = rows.ok_or_else(|| self.failed(Why::Row("there is none".into())))?;
+                    let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
                     self.accept(rows).await?
                 }
                 // `ask` and `accept` handle both cases themselves, for as long as replies arrive.
@@ -483,7 +483,7 @@ impl Operation {
             self.cluster.env().spawn("release of a promise", async move {
                 let told = cluster.call(node, &*release, Body::empty(), RELEASE_DEADLINE).await;
                 if let Err(error) = told {
-                    tracing::debug!(node = %node.short(), %error, "a promise could not be released");
+                    tracing::debug!(node = %node.short(), %error, "cannot release a promise");
                 }
             });
         }

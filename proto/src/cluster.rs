@@ -194,7 +194,7 @@ impl Cluster {
             return true;
         }
         if let Err(error) = self.store.keep(&layout).await {
-            tracing::error!(epoch = layout.epoch, %error, "a newer layout could not be stored and is not used");
+            tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
             return false;
         }
         let new = Arc::new(layout);
@@ -215,7 +215,7 @@ impl Cluster {
         match codec::decode::<ActiveLayout>(layout) {
             Ok(layout) => self.learn(layout).await,
             Err(error) => {
-                tracing::warn!(%error, "a peer sent a layout that can't be read");
+                tracing::warn!(%error, "cannot decode a layout sent by a peer");
                 false
             }
         }
@@ -238,7 +238,7 @@ impl Cluster {
         self.env.spawn("teach the layout", async move {
             let learn = LearnLayout { layout: (*layout).clone() };
             if let Err(error) = this.call(node, &learn, Body::empty(), TEACH_DEADLINE).await {
-                tracing::debug!(node = %node.short(), %error, "a node that is behind was not told the layout");
+                tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
             }
         });
     }

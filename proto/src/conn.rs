@@ -63,15 +63,15 @@ pub enum Event {
 pub enum Violation {
     #[error("protocol violation: {0} frame not allowed now (stream {1})")]
     Unexpected(&'static str, u32),
-    #[error("protocol violation: stream {0} used again or out of order")]
+    #[error("protocol violation: stream {0} reused or out of order")]
     StreamOrder(u32),
     #[error("protocol violation: more than {0} calls in flight")]
     TooManyStreams(u32),
     #[error("protocol violation: more data than granted on stream {0}")]
     WindowExceeded(u32),
-    #[error("protocol violation: absurd credit on stream {0}")]
+    #[error("protocol violation: invalid flow-control credit on stream {0}")]
     Credit(u32),
-    #[error("protocol violation: flood of pings")]
+    #[error("protocol violation: too many pings")]
     PingFlood,
 }
 

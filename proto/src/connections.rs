@@ -60,10 +60,10 @@ pub(crate) struct Gates {
 impl Gates {
     pub(crate) fn enter(&self) -> Result<CallPermit, RpcError> {
         let refuse = |whose: &str, gate: &Gate| RpcError::Overloaded {
-            what: format!("{} calls {whose} run already", gate.limit),
+            what: format!("{} calls {whose} are already running", gate.limit),
         };
-        let peer = self.peer.enter().ok_or_else(|| refuse("of this peer", &self.peer))?;
-        let all = self.all.enter().ok_or_else(|| refuse("in all", &self.all))?;
+        let peer = self.peer.enter().ok_or_else(|| refuse("from this peer", &self.peer))?;
+        let all = self.all.enter().ok_or_else(|| refuse("in total", &self.all))?;
         Ok(CallPermit { _all: all, _peer: peer })
     }
 }

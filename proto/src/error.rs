@@ -15,16 +15,16 @@ pub enum RpcError {
     #[error("peer unreachable: {reason}")]
     Unreachable { sent: bool, reason: String },
     /// The deadline passed; the peer may have carried out the call.
-    #[error("no answer within the deadline")]
+    #[error("the request timed out")]
     Timeout,
     /// Too many calls wait or run, here or at the peer; it was not carried out.
     #[error("overloaded: {what}")]
     Overloaded { what: String },
     /// One side refused the other in the greeting.
-    #[error("connection refused in the greeting: {0}")]
+    #[error("connection refused during the handshake: {0}")]
     Refused(Refusal),
     /// The caller's layout epoch is behind the peer's; its layout is in the answer (encoded).
-    #[error("the layout epoch of this call is too old")]
+    #[error("the request's layout epoch is outdated")]
     StaleEpoch { layout: Bytes },
     /// The peer's handler answered with an error.
     #[error("peer answered {code:?}: {message}")]
@@ -100,15 +100,15 @@ impl RemoteCode {
 /// Why one side refused the other in the greeting. The numbers are on the wire: never reuse one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("not a Hayloft node: its greeting has the wrong magic")]
+    #[error("not a Hayloft node: its handshake has the wrong magic number")]
     WrongMagic,
-    #[error("no common protocol version: upgrade the older side first to a release in between")]
+    #[error("no common protocol version: upgrade the older side to an intermediate release first")]
     WrongProtocol,
-    #[error("node of another cluster")]
+    #[error("the node belongs to another cluster")]
     WrongCluster,
-    #[error("wrong rpc_secret: both sides need the same one")]
+    #[error("wrong rpc_secret: both sides must use the same secret")]
     WrongSecret,
-    #[error("malformed greeting")]
+    #[error("malformed handshake")]
     Malformed,
     #[error("shutting down")]
     ShuttingDown,

@@ -47,7 +47,7 @@ pub enum FanoutError<R = ()> {
     #[error("the cluster has no layout yet: assign roles with `hayloft layout assign` and apply them")]
     NoLayout,
     /// Too many nodes refused; their replies say why.
-    #[error("refused by {} of the nodes asked", replies.len())]
+    #[error("rejected by {} of the nodes contacted", replies.len())]
     Rejected { replies: Vec<R> },
     /// Too many nodes failed or could not be reached.
     #[error("no quorum: {} (wanted {wanted}, {answered} answered)", reasons(errors))]

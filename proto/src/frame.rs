@@ -106,7 +106,7 @@ pub enum Frame {
 /// Bytes that are no frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("frame of {length} bytes, over the limit of {limit}")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLarge { length: u32, limit: u32 },
     #[error("frame of unknown type {0}")]
     UnknownType(u8),

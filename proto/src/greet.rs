@@ -24,9 +24,9 @@ pub enum GreetError {
     PeerRefused { peer: NodeId, reason: Refusal },
     #[error("this node refused node {peer}: {reason}")]
     WeRefused { peer: NodeId, reason: Refusal },
-    #[error("node {peer} broke off the greeting: {source}")]
+    #[error("node {peer} aborted the handshake: {source}")]
     Broken { peer: NodeId, source: io::Error },
-    #[error("no connection within {0:?}")]
+    #[error("the connection attempt timed out after {0:?}")]
     Timeout(Duration),
     #[error("no address is known for this node")]
     NoAddress,

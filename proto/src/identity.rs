@@ -16,8 +16,8 @@ pub enum IdentityError {
     #[error("node key file {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error(
-        "node key file {} may be read by others (mode {mode:o}): run `chmod 600` on it, and make a new \
-         key if it may have been read",
+        "node key file {} is readable by other users (mode {mode:o}): run `chmod 600` on it, and generate a new key if it may have been \
+         exposed",
         path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },

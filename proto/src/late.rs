@@ -91,7 +91,7 @@ impl LateCalls {
                 let epoch = cluster.layout().epoch;
                 let told = cluster.call_at(epoch, node, &refer, Body::empty(), CALL_DEADLINE).await;
                 if let Err(error) = told {
-                    tracing::debug!(node = %node.short(), %error, "a node does not know yet that it lacks a block");
+                    tracing::debug!(node = %node.short(), %error, "cannot notify a node that it is missing a block");
                 }
             }
         }

@@ -49,13 +49,13 @@ pub(crate) enum LinkError {
     Closed,
     #[error("connection lost: {0}")]
     Io(#[from] io::Error),
-    #[error("nothing heard from the peer for {0:?}")]
+    #[error("no data received from the peer for {0:?}")]
     Silent(Duration),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
     Violation(#[from] Violation),
-    #[error("closed here")]
+    #[error("closed by this side")]
     Done,
 }
 

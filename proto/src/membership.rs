@@ -400,8 +400,8 @@ impl Membership {
         if higher {
             tracing::error!(
                 incarnation,
-                "other nodes know a later state of this node: its metadata was lost or restored from a copy; \
-                 what it holds is fetched again before it serves data"
+                "other nodes know a newer state of this node, so its metadata was lost or restored from a copy; it resynchronizes its \
+                 data before serving requests"
             );
         }
     }
@@ -435,9 +435,9 @@ impl Membership {
                 }
                 Ok(id) => tracing::warn!(
                     addr = bootstrap.addr, found = %id,
-                    "another node than the configured one answers there; correct the peer's id or address"
+                    "a different node than the configured one responds at this address; correct the peer's ID or address"
                 ),
-                Err(error) => tracing::warn!(addr = bootstrap.addr, %error, "peer not reached, trying on"),
+                Err(error) => tracing::warn!(addr = bootstrap.addr, %error, "cannot reach a peer; retrying"),
             }
             tries += 1;
             tokio::time::sleep(self.jittered(SEARCH.wait(tries))).await;

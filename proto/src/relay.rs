@@ -207,7 +207,7 @@ impl Relay {
                 // The ordinary way tells what that means.
                 Err(error) if error.is_conflict() => return false,
                 Err(error) => {
-                    tracing::debug!(node = %node.short(), %error, "a block is not relayed");
+                    tracing::debug!(node = %node.short(), %error, "cannot relay a block");
                     if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
                         // Of an earlier release: it takes blocks for itself.
                         silent.push(node);

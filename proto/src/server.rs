@@ -91,11 +91,11 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
     let failed = |reason: &dyn std::fmt::Display| {
         if let Some(others) = shared.greetings.failed(shared.env.now()) {
-            tracing::warn!(from, error = %reason, others, "no connection with a peer (said once a minute)");
+            tracing::warn!(from, error = %reason, others, "an incoming peer connection failed (logged at most once a minute)");
         }
     };
     let Some(greeting) = shared.greetings.begin(&from) else {
-        return failed(&"too many greet at once");
+        return failed(&"too many concurrent handshakes");
     };
     let mut permit = None;
     let mut admit = || {
@@ -125,7 +125,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let gates = shared.gates(peer);
     let why = answerer::run(&shared, greeted, gates, commands, inbox).await;
     if why.is_violation() {
-        tracing::warn!(%peer, from, error = %why, "closed a connection: the peer broke the protocol");
+        tracing::warn!(%peer, from, error = %why, "closed a connection: protocol violation by the peer");
     } else {
         tracing::debug!(%peer, from, reason = %why, "peer disconnected");
     }
@@ -157,7 +157,7 @@ impl Server {
         let mut open = self.shared.open.subscribe();
         let idle = async { open.wait_for(|count| *count == 0).await.is_ok() };
         if tokio::time::timeout(grace, idle).await.is_err() {
-            tracing::info!(connections = self.connections(), "cutting connections that are still busy");
+            tracing::info!(connections = self.connections(), "closing connections that are still busy");
         }
         for commands in self.shared.links.lock().values() {
             let _ = commands.send(Command::Cut);

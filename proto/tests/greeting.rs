@@ -84,7 +84,7 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
     let addr = listener.local_addr().unwrap().to_string();
     let a = Node::tls(member(1), quick_limits()).await;
     let error = a.pool.dial_unknown(&addr).await.unwrap_err();
-    assert!(error.to_string().contains("no connection within"), "{error}");
+    assert!(error.to_string().contains("timed out after"), "{error}");
     // The other way round: a client that says nothing, and one that says a little at a time.
     for bytes in [&b""[..], &b"\x16\x03\x01"[..]] {
         let mut stream = tokio::net::TcpStream::connect(a.server.local_addr()).await.unwrap();

@@ -108,7 +108,7 @@ impl Running {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
         if let Err(error) = note_marks::move_marks(&self.node, true).await {
-            tracing::warn!(%error, "the next start will look through what was stored last");
+            tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
         }
         let blocks = self.node.blocks.store.clone();
         let closed = self.node.env.run_blocking(move || {
@@ -116,7 +116,7 @@ impl Running {
             data_disks::close(&*engine)
         });
         if let Ok(Err(error)) = closed.await {
-            tracing::warn!(%error, "the next start will look for what a crash leaves");
+            tracing::warn!(%error, "cannot record a clean shutdown; the next start will run crash recovery");
         }
     }
 }
@@ -149,11 +149,12 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         if is_date {
             noted.give_up();
         }
-        let reason = if is_date { format!("a snapshot of {reason} ms was put back") } else { reason };
+        let reason =
+            if is_date { format!("a snapshot taken at Unix time {reason} ms was restored") } else { reason };
         tracing::warn!(
             reason,
-            "the metadata may lack what this node has acknowledged: partitions are pulled anew from other nodes; if those are \
-             lost, `hayloft meta trust` takes what is here for all there is"
+            "the metadata may be missing writes that this node acknowledged, so its partitions are resynchronized from other nodes; if \
+             those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
         layout_store.outlive(incarnation).await?;
         notes::forget(&*engine, late.drain(..).map(|mark| mark.disk))?;
@@ -174,7 +175,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         .with_context(|| format!("cannot listen on {} (rpc_bind_addr)", parts.rpc_bind_addr))?;
     let local = if parts.rpc_local_socket { env.net.listen_local(&local_socket_name(id)) } else { Ok(None) };
     let local = local.unwrap_or_else(|error| {
-        tracing::warn!(%error, "no socket for processes on this machine (rpc_local_socket): they take the network");
+        tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
         None
     });
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
@@ -269,7 +270,7 @@ pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     let dir = &config.metadata_dir;
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create metadata_dir {}", dir.display()))?;
     if let Err(error) = close_to_strangers(dir) {
-        tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, and with it the secrets of all keys: chmod 700");
+        tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, which includes all secret keys: run `chmod 700` on the directory");
     }
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
 }
@@ -379,7 +380,7 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     }
     let was = data_disks::accept(&*engine, path)?;
     was.map(Accepted::Forgotten).with_context(|| {
-        format!("this node knows of no disk at {}, and it is no other node's: just start it", path.display())
+        format!("this node has no record of a disk at {}, and it belongs to no other node: start the node without this command", path.display())
     })
 }
 
@@ -394,7 +395,7 @@ pub async fn go_on_alone(config: &StorageConfig, env: &Env) -> anyhow::Result<(u
 /// Opens the metadata of a node that must not run meanwhile.
 fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
     let claim = meta::Identity { cluster: config.rpc_secret().cluster_id(), node: identity(config)?.id() };
-    let engine = open_engine(config, &claim).context("the metadata can't be opened; is the node stopped?")?;
+    let engine = open_engine(config, &claim).context("cannot open the metadata; is the node stopped?")?;
     Ok((Arc::new(engine), claim))
 }
 
@@ -458,7 +459,7 @@ pub async fn run(
     tokio::select! { biased;
         () = stop => {}
         reason = engine_fails(&running.node) => {
-            tracing::error!(reason, "the metadata engine takes no more writes; this process ends, to be started again");
+            tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
             // At once: what is left of the engine could hold up an orderly end for ever.
             std::process::exit(1);
         }
@@ -485,12 +486,15 @@ async fn engine_fails(node: &Arc<Node>) -> String {
         let synced = tokio::time::timeout(ENGINE_PATIENCE, node.env.run_blocking(move || engine.sync()));
         let reason = match synced.await {
             Ok(Ok(Err(error))) => error.to_string(),
-            Err(_) => format!("a write has not ended for {ENGINE_PATIENCE:?}"),
+            Err(_) => format!("a write has not completed within {ENGINE_PATIENCE:?}"),
             Ok(_) => continue,
         };
         if node.rows.metadata_space.has_room(0) {
             return reason;
         }
-        tracing::warn!(reason, "the metadata engine takes no writes until there is room");
+        tracing::warn!(
+            reason,
+            "the metadata engine accepts no writes because its file system is full; free some space"
+        );
     }
 }

@@ -42,12 +42,12 @@ impl BlockIndex for EngineIndex {
                 if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value)) {
                     visit(Hash(hash), location);
                 } else {
-                    tracing::error!(key = hex::encode(key), "a block index entry is damaged and is left out");
+                    tracing::error!(key = hex::encode(key), "skipping a corrupt block index entry");
                 }
                 Step::Next
             });
         if let Err(error) = scanned {
-            tracing::error!(%error, "the block index could not be counted; disk usage will look too small");
+            tracing::error!(%error, "cannot count the block index; disk usage will be underreported");
         }
     }
 }
@@ -78,7 +78,7 @@ pub async fn open(
     if engine.get(Space::Node, INDEX_KEY)?.is_none() {
         if is_empty(&**engine, Space::BlockIndex)? && store.holds_anything() {
             tracing::error!(
-                "the block index is empty and the data disks hold blocks: the metadata was lost; rebuilding the index"
+                "the block index is empty but the data disks contain blocks, so the metadata was lost; rebuilding the index"
             );
             rebuild(engine, &store, env, &mut |so_far| {
                 tracing::info!(blocks = so_far.blocks, "rebuilding the block index");
@@ -239,7 +239,13 @@ pub fn rebuild(
             ScanItem::Block { hash, location } => found.push((hash, location)),
             ScanItem::Damaged { path, offset, bytes, reason, .. } => {
                 rebuilt.damaged += 1;
-                tracing::warn!(path, offset, bytes, reason, "bytes that are no block");
+                tracing::warn!(
+                    path,
+                    offset,
+                    bytes,
+                    reason,
+                    "skipping a corrupt region that contains no valid block"
+                );
             }
         }
         if found.len() >= BATCH {

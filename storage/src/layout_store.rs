@@ -45,9 +45,9 @@ pub enum SyncedError {
 /// Why a node can't go on alone.
 #[derive(Debug, thiserror::Error)]
 pub enum AloneError {
-    #[error("this node has no role in the cluster's layout: it holds nothing to go on with")]
+    #[error("this node has no role in the cluster's layout, so it has no data to continue with")]
     NoRole,
-    #[error("the layout can't be changed: {0}")]
+    #[error("cannot change the layout: {0}")]
     Layout(String),
     #[error(transparent)]
     Meta(#[from] MetaError),
@@ -207,8 +207,8 @@ impl LayoutStore {
         if lost > kept.holdings.all_in(PartitionState::Lost).len() {
             tracing::error!(
                 partitions = lost,
-                "this node should hold partitions that it does not remember (was its metadata lost?); they are \
-                 fetched from other nodes before it serves them"
+                "this node has no record of partitions that the layout assigns to it (was its metadata lost?); it fetches them from \
+                 other nodes before serving them"
             );
         }
         self.holdings.store(Arc::new(holdings.clone()));

@@ -228,7 +228,11 @@ pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> 
             .and_then(|notes| notes.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string()));
         let read = read.and_then(|notes| {
             let outdated = was_late && others && are_outdated(&notes, layout.epoch);
-            if outdated { Err("the layout has changed since".to_owned()) } else { Ok(notes) }
+            if outdated {
+                Err("the layout has changed since they were written".to_owned())
+            } else {
+                Ok(notes)
+            }
         });
         match read {
             Ok(notes) => {
@@ -238,21 +242,21 @@ pub fn find(engine: &dyn Engine, blocks: &BlockStore, layout: &ActiveLayout) -> 
             Err(error) => {
                 let disk = mark.disk;
                 let text = format!(
-                    "what was stored just before the last end may be known to disk {disk} alone: {error}"
+                    "cannot replay the write-ahead records on disk {disk}, so recently acknowledged writes may be missing: {error}"
                 );
                 if others && blocks.is_absent(disk) {
                     let mut batch = Batch::new();
                     batch.put(Space::Node, late_key, Vec::new());
                     engine.commit(batch, true)?;
                     tracing::error!(
-                        "{text}; this node takes no part before the disk is there, or others can fill it again"
+                        "{text}; this node serves no partitions until the disk is back or other nodes can resynchronize it"
                     );
                     found.late.push(mark);
                 } else if others {
                     doubt(engine, &text)?;
                     forget(engine, [disk])?;
                 } else {
-                    tracing::error!("{text}; bring the disk back and start this node again");
+                    tracing::error!("{text}; reconnect the disk and restart this node");
                 }
             }
         }

@@ -42,7 +42,7 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
         let stream = match listener.accept().await {
             Ok(accepted) => accepted.stream,
             Err(error) => {
-                tracing::warn!(%error, "the admin port could not accept a connection");
+                tracing::warn!(%error, "cannot accept a connection on the admin port");
                 tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 continue;
             }
@@ -87,15 +87,17 @@ impl Observer {
 
     async fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         if request.method() != Method::GET {
-            return text(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".into());
+            return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
         }
         match request.uri().path() {
             "/health" => self.health().await,
             "/metrics" if !self.may_read_metrics(request) => {
-                text(StatusCode::FORBIDDEN, "a metrics token is needed\n".into())
+                text(StatusCode::FORBIDDEN, "a metrics token is required\n".into())
             }
             "/metrics" => self.scrape().await,
-            _ => text(StatusCode::NOT_FOUND, "only /health and /metrics\n".into()),
+            _ => {
+                text(StatusCode::NOT_FOUND, "not found: this port serves only /health and /metrics\n".into())
+            }
         }
     }
 
@@ -103,14 +105,14 @@ impl Observer {
     /// orchestrators route peers to ready nodes, and a node needs its peers to get a layout or to be refilled.
     async fn health(&self) -> Response<Full<Bytes>> {
         if self.background.node.rows.engine.is_poisoned() {
-            let reason = "the metadata engine failed and takes no writes: restart the node\n";
+            let reason = "the metadata engine failed and accepts no writes: restart the node\n";
             return text(StatusCode::SERVICE_UNAVAILABLE, reason.into());
         }
         match self.background.node.blocks.store.stats().await {
             Ok(disks) if disks.iter().any(|disk| disk.health.takes_writes()) => {
                 text(StatusCode::OK, format!("{}\n", cluster_state(&self.background.node.control)))
             }
-            Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no disk takes new blocks\n".into()),
+            Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no data disk accepts new blocks\n".into()),
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         }
     }
@@ -171,7 +173,7 @@ impl Observer {
         }
         match resync::errors(&self.background).await {
             Ok(errors) => self.blocks.resync_errored_blocks.set(gauge(errors.len() as u64)),
-            Err(error) => tracing::debug!(%error, "blocks in trouble could not be counted"),
+            Err(error) => tracing::debug!(%error, "cannot count the blocks with resync errors"),
         }
     }
 

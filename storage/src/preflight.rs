@@ -34,7 +34,7 @@ pub enum Problem {
     #[error("{first} and {second} in `data_dir` are on one file system: is a disk not mounted?")]
     SharedFileSystem { first: PathBuf, second: PathBuf },
     #[error(
-        "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user may write there"
+        "`{key}`: {path} cannot be used as a directory: {reason}; check the path, and that this user has write access"
     )]
     Directory { key: &'static str, path: PathBuf, reason: std::io::Error },
     #[error(transparent)]

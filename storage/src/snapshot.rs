@@ -31,15 +31,15 @@ const UNFINISHED: &str = ".unfinished";
 /// Why a snapshot was not taken.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    #[error("a snapshot is being taken already")]
+    #[error("a snapshot is already in progress")]
     Busy,
     #[error("{what} {path}: {source}; check its permissions and free space")]
     Io { what: &'static str, path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Meta(#[from] MetaError),
     #[error(
-        "no room for a snapshot in {path}: it may take {needed} bytes, and {available} are free besides what the node's own \
-         metadata need; set metadata_snapshots_dir to another file system, or free some space"
+        "not enough free space for a snapshot in {path}: it may need {needed} bytes, and {available} are available beyond the \
+         metadata's reserve; set metadata_snapshots_dir to another file system, or free some space"
     )]
     NoRoom { path: PathBuf, needed: u64, available: u64 },
     #[error("the node is stopping")]
@@ -103,7 +103,7 @@ impl Snapshots {
             return Err(io("cannot sync", &unfinished)(error));
         }
         let path = self.dir.join(name);
-        std::fs::rename(&unfinished, &path).map_err(io("cannot name the snapshot", &path))?;
+        std::fs::rename(&unfinished, &path).map_err(io("cannot rename the snapshot to", &path))?;
         sync(&self.dir).map_err(io("cannot sync", &self.dir))?;
         self.remove_old()?;
         let bytes = size_of(&path).map_err(io("cannot read", &path))?;

@@ -32,7 +32,7 @@ impl MetadataSpace {
         let Some(disk) = self.disk.clone() else { return };
         match env.run_blocking(move || disk.space()).await {
             Ok(Ok(space)) => *self.seen.lock() = Some((space.available, space.total)),
-            Ok(Err(error)) => tracing::warn!(%error, "the free space of metadata_dir could not be read"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
             Err(_) => {}
         }
     }
@@ -51,7 +51,8 @@ impl MetadataSpace {
     pub fn check(&self) -> Result<(), RpcError> {
         match self.now() {
             Some((available, total)) if available < reserve(total) => {
-                let text = format!("metadata_dir has {available} bytes left of {total}; free some space");
+                let text =
+                    format!("metadata_dir has only {available} of {total} bytes free; free some space");
                 Err(RpcError::remote(RemoteCode::NoSpace, text))
             }
             _ => Ok(()),

@@ -244,7 +244,7 @@ fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
             engine.scan(Space::Node, &KeyRange::prefix(b"notes:"), Direction::Forward, &mut visit).unwrap();
             found
         };
-        let engine = machines[0].metadata.open();
+        let engine = machines[0].metadata.open().unwrap();
         let (key, mut value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
         corrupt(&mut value);
         let mut batch = Batch::new();

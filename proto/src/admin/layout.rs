@@ -103,12 +103,14 @@ impl TryFrom<RawRoleChange> for RoleChange {
         let id = raw.id;
         match (raw.remove.unwrap_or(false), raw.zone) {
             (true, None) => Ok(Self::Remove { id }),
-            (true, Some(_)) => Err(format!("node {id}: `remove` and `zone` exclude each other")),
+            (true, Some(_)) => Err(format!("node {id}: `remove` and `zone` cannot be combined")),
             (false, Some(zone)) => {
                 let role = NodeRole { zone, capacity: raw.capacity, tags: raw.tags.unwrap_or_default() };
                 Ok(Self::Assign { id, role })
             }
-            (false, None) => Err(format!("node {id}: give `zone`, `capacity` and `tags`, or `remove: true`")),
+            (false, None) => {
+                Err(format!("node {id}: specify `zone`, `capacity` and `tags`, or `remove: true`"))
+            }
         }
     }
 }

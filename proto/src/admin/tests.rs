@@ -86,7 +86,7 @@ fn a_role_change_must_say_one_thing() {
     for (change, wrong) in [
         (json!({"id": id()}), "or `remove: true`"),
         (json!({"id": id(), "remove": false}), "or `remove: true`"),
-        (json!({"id": id(), "remove": true, "zone": "a"}), "exclude each other"),
+        (json!({"id": id(), "remove": true, "zone": "a"}), "cannot be combined"),
     ] {
         let error = serde_json::from_value::<RoleChange>(change).unwrap_err().to_string();
         assert!(error.contains(wrong), "{error}");

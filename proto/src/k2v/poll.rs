@@ -160,7 +160,7 @@ impl K2v {
                 Ok(Look::News(news)) => return Ok(Some(news)),
                 Ok(Look::Nothing(nodes)) => nodes,
                 Err(K2vError::Unavailable(error)) if !left.is_zero() => {
-                    tracing::debug!(%error, "a poll waits for a quorum");
+                    tracing::debug!(%error, "a poll is waiting for a quorum");
                     pauses += 1;
                     tokio::time::sleep(PAUSE.wait(pauses).min(left)).await;
                     continue;

@@ -122,7 +122,7 @@ impl Reader {
             let replies = self.ask(ReadK2vItems { bucket, partition_key, sort_keys }).await?;
             let given = replies.all.iter().map(|(_, reply)| reply.rows.len()).min().unwrap_or(0);
             if given == 0 {
-                return Err(K2vError::Damaged("a page without any item".into()));
+                return Err(K2vError::Damaged("a page contains no items".into()));
             }
             let mut differing = Vec::new();
             for index in 0..given.min(rest.len()) {
@@ -165,7 +165,7 @@ impl Reader {
             let env = cluster.env().clone();
             env.spawn("K2V read repair", async move {
                 if let Err(error) = spread(&cluster, rows, WriteMode::Merge, None, &late).await {
-                    tracing::debug!(%error, "items that differed were not written back");
+                    tracing::debug!(%error, "read repair of K2V items failed");
                 }
             });
         }

@@ -166,7 +166,7 @@ async fn run(
         }
         let Some(sessions) = sessions.upgrade() else { return };
         if let Err(error) = ended {
-            tracing::debug!(node = %node.short(), %error, "watches at a node are lost and made anew");
+            tracing::debug!(node = %node.short(), %error, "the watches on a node were lost; registering them again");
             if let RpcError::StaleEpoch { layout } = &error {
                 cluster.learn_encoded(layout).await;
             }
@@ -235,7 +235,7 @@ impl Session {
         loop {
             // A node of a newer epoch ends the session, too: whoever still has the older one is not waited for.
             if self.cluster.layout().epoch != self.epoch {
-                return Err(RpcError::remote(crate::error::RemoteCode::NotReady, "the layout moved on"));
+                return Err(RpcError::remote(crate::error::RemoteCode::NotReady, "the layout has changed"));
             }
             self.start_change();
             self.start_waits();

@@ -70,10 +70,10 @@ pub enum K2vError {
     #[error(transparent)]
     Marker(#[from] MarkerError),
     /// A node sent what can't be read.
-    #[error("a storage node's answer can't be read: {0}")]
+    #[error("cannot decode a storage node's response: {0}")]
     Damaged(String),
     /// What a poll of a range would answer with.
-    #[error("the range holds more than {max} bytes that are new to the poll: poll a part of it")]
+    #[error("the range has more than {max} bytes of changes: poll a smaller range")]
     RangeTooLarge { max: usize },
     /// More pollers than this gateway takes.
     #[error("too many polls are waiting at this gateway; try again later")]

@@ -48,7 +48,7 @@ pub struct Head<M> {
 
 /// A message that can't be read: an unknown form, or damage.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: unreadable message: {reason}")]
+#[error("{what}: cannot decode the message: {reason}")]
 pub struct MessageError {
     pub what: &'static str,
     pub reason: String,

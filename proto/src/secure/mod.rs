@@ -58,13 +58,13 @@ pub struct Secured {
 #[derive(Debug, thiserror::Error)]
 pub enum SecureError {
     #[error(
-        "expected node {expected}, but node {found} answered: its key was replaced, or the address is now another node's"
+        "expected node {expected}, but node {found} answered: its key was replaced, or the address now belongs to another node"
     )]
     WrongPeer { expected: NodeId, found: NodeId },
     #[error("TLS handshake failed: {0}; is there a Hayloft node of this cluster at that address?")]
     Handshake(#[from] std::io::Error),
-    #[error("TLS cannot be set up: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Setup(#[from] rustls::Error),
-    #[error("the peer showed no certificate")]
+    #[error("the peer presented no certificate")]
     NoCertificate,
 }

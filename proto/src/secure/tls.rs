@@ -157,7 +157,7 @@ fn its_turn(said: u8) -> std::io::Result<()> {
         return Ok(());
     }
     Err(std::io::Error::other(
-        "the peer does not know this connection for a local socket: something stands between",
+        "the peer does not see this connection as a local socket: a proxy may be in between",
     ))
 }
 
@@ -234,7 +234,7 @@ impl ServerCertVerifier for KeyVerifier {
         _certificate: &CertificateDer<'_>,
         _signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is never spoken between nodes".into()))
+        Err(Error::General("TLS 1.2 is not supported between nodes".into()))
     }
 
     fn verify_tls13_signature(
@@ -272,7 +272,7 @@ impl ClientCertVerifier for KeyVerifier {
         _certificate: &CertificateDer<'_>,
         _signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is never spoken between nodes".into()))
+        Err(Error::General("TLS 1.2 is not supported between nodes".into()))
     }
 
     fn verify_tls13_signature(

@@ -88,7 +88,7 @@ impl BlockConfig {
         let ranges = [
             ("the packing limit", self.pack_below as u64, 0, limits::MAX_STORED_BLOCK as u64),
             ("the segment size", self.segment_size, 4096, limits::MAX_SEGMENT_SIZE),
-            ("the longest envelope", self.max_stored as u64, 1, limits::MAX_STORED_BLOCK as u64),
+            ("the maximum stored block size", self.max_stored as u64, 1, limits::MAX_STORED_BLOCK as u64),
             ("reads per disk", self.reads_per_disk as u64, 1, 4096),
             ("writes per disk", self.writes_per_disk as u64, 1, 4096),
             ("the write queue", self.write_queue as u64, self.max_stored as u64, 1 << 31),

@@ -74,11 +74,11 @@ impl Health {
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let until = "until the daemon is restarted; check the disk";
+        let until = "until the node is restarted (check the disk first)";
         match self {
             Self::Healthy => write!(f, "healthy"),
             Self::Full => {
-                write!(f, "full: what is left is below the reserve, or the configured capacity is used up")
+                write!(f, "full: free space is below the reserve, or the configured capacity is reached")
             }
             Self::ReadOnly { reason } => match reason {
                 ReadOnlyReason::Configured => write!(f, "read-only: configured"),
@@ -89,7 +89,7 @@ impl fmt::Display for Health {
                 }
             },
             Self::Failed { reason } => write!(f, "failed, offline {until}: {reason}"),
-            Self::Hanging => write!(f, "hanging: it has not answered for long; check the disk"),
+            Self::Hanging => write!(f, "hanging: I/O requests are not completing; check the disk"),
         }
     }
 }
@@ -187,7 +187,7 @@ impl Monitor {
             Event::ReadFailed(error) => {
                 self.read_errors += 1;
                 (self.read_errors >= MAX_READ_ERRORS).then(|| Health::Failed {
-                    reason: format!("{} read errors in a row, the last: {error}", self.read_errors),
+                    reason: format!("{} consecutive read errors, most recently: {error}", self.read_errors),
                 })
             }
             Event::WriteFailed(error) => Some(match error.kind() {

@@ -11,25 +11,25 @@ use std::io;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BlockError {
     /// The sender's fault: the bytes do not belong to the hash. Nothing was written.
-    #[error("block {hash} refused: {reason}")]
+    #[error("block {hash} rejected: {reason}")]
     Refused { hash: Hash, reason: EnvelopeError },
     /// The sender's fault.
-    #[error("block of {len} bytes refused: at most {max} are accepted")]
+    #[error("block of {len} bytes rejected: the limit is {max}")]
     TooLarge { len: usize, max: usize },
     /// Too many puts wait for this disk; try again later or elsewhere.
-    #[error("{disk}: too many blocks wait to be written")]
+    #[error("{disk}: the write queue is full")]
     Busy { disk: String },
-    #[error("no space: every data disk that takes writes is full; free space or add a disk")]
+    #[error("no space: all writable data disks are full; free some space or add a disk")]
     NoSpace,
-    #[error("no data disk takes writes: {states}")]
+    #[error("no data disk is writable: {states}")]
     ReadOnly { states: String },
     #[error("{disk}: {action} failed: {error}")]
     Io { disk: String, action: &'static str, kind: io::ErrorKind, error: String },
     /// This copy is damaged: read another and put it again.
-    #[error("block {hash} on {disk} is damaged: {reason}")]
+    #[error("block {hash} on {disk} is corrupt: {reason}")]
     Corrupt { hash: Hash, disk: String, reason: FormatError },
     /// This copy is lost: read another and put it again.
-    #[error("block {hash} is not on {disk} where it should be")]
+    #[error("block {hash} is missing from its recorded location on {disk}")]
     Missing { hash: Hash, disk: String },
     /// The disk was removed from the configuration, or could not be used when the daemon started.
     #[error("data disk {disk} is not in use")]
@@ -68,22 +68,24 @@ pub enum OpenError {
     )]
     ForeignCluster { disk: String, found: ClusterId, expected: ClusterId },
     #[error(
-        "{disk} belongs to node {found}, this is node {expected}: check data_dir and metadata_dir; if that node is gone for \
-         good and its blocks are to be used here: `hayloft-storage accept-disk`"
+        "{disk} belongs to node {found}, but this is node {expected}: check data_dir and metadata_dir; if that node is permanently \
+         gone, run `hayloft storage accept-disk` to use its blocks here"
     )]
     ForeignNode { disk: String, found: NodeId, expected: NodeId },
-    #[error("the marker of {disk} can't be read or written: {reason}")]
+    #[error("cannot read or write the marker file of {disk}: {reason}")]
     NoMarker { disk: String, reason: String },
-    #[error("{disk} was written in format {found}, this program knows formats up to {known}: upgrade it")]
+    #[error("{disk} has format {found}, but this release supports formats up to {known}: upgrade Hayloft")]
     UnknownFormat { disk: String, found: u16, known: u16 },
-    #[error("{disk} is not empty (it holds `{entry}`) and is no Hayloft data directory: choose an empty one")]
+    #[error(
+        "{disk} is not empty (it contains `{entry}`) and is not a Hayloft data directory: choose an empty directory"
+    )]
     NotEmpty { disk: String, entry: String },
     #[error(
-        "{disk} holds blocks (`{entry}`) but no `hayloft-disk` file: restore that file, or move the blocks away"
+        "{disk} contains blocks (`{entry}`) but no `hayloft-disk` file: restore that file, or move the blocks away"
     )]
     MarkerMissing { disk: String, entry: String },
     #[error("{first} and {second} are the same data disk {id}, or copies of it: remove one from data_dir")]
     SameDisk { first: String, second: String, id: DiskId },
-    #[error("{what} is {value}, allowed is {allowed}")]
+    #[error("{what} is {value}, but the allowed range is {allowed}")]
     BadConfig { what: &'static str, value: u64, allowed: String },
 }

@@ -39,25 +39,25 @@ const NOTE_MAGIC: &[u8; 4] = b"HNOT";
 /// Why a header or record cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("cut short: {found} of {needed} bytes")]
+    #[error("truncated: {found} of {needed} bytes")]
     Short { found: usize, needed: usize },
-    #[error("nothing was written here")]
+    #[error("no data was written at this position")]
     Unwritten,
-    #[error("no {what} header here")]
+    #[error("no {what} header at this position")]
     NoMagic { what: &'static str },
-    #[error("the {what} header is damaged (checksum)")]
+    #[error("the {what} header is corrupt (checksum mismatch)")]
     HeaderDamaged { what: &'static str },
     #[error(
-        "{what} format {found} is not known to this program, which reads up to format {FORMAT}; upgrade it"
+        "{what} format {found} is not supported by this release, which reads up to format {FORMAT}; upgrade Hayloft"
     )]
     UnknownFormat { what: &'static str, found: u16 },
-    #[error("holds another block, {found}")]
+    #[error("the record contains a different block, {found}")]
     OtherBlock { found: Hash },
-    #[error("belongs elsewhere (misplaced or copied)")]
+    #[error("the record belongs to another location (it was misplaced or copied)")]
     Misplaced,
-    #[error("the payload is damaged (checksum)")]
+    #[error("the payload is corrupt (checksum mismatch)")]
     PayloadDamaged,
-    #[error("payload of {found} bytes, at most {max} are possible")]
+    #[error("a payload of {found} bytes exceeds the limit of {max}")]
     TooLong { found: usize, max: usize },
 }
 

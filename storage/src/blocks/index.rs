@@ -48,9 +48,11 @@ pub struct Location {
 /// Why the bytes of a location cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LocationError {
-    #[error("block location of form {0} is not known to this program (it knows 1 and 2); upgrade it")]
+    #[error(
+        "block location format {0} is not supported by this release, which reads formats 1 and 2; upgrade Hayloft"
+    )]
     UnknownForm(u8),
-    #[error("block location of {0} bytes: damaged")]
+    #[error("corrupt block location: invalid length of {0} bytes")]
     Length(usize),
 }
 

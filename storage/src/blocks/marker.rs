@@ -85,7 +85,7 @@ impl Marker {
     }
 
     fn check(&self, name: &str, identity: &Identity) -> Result<DiskId, MarkError> {
-        let damaged = || MarkError::Damaged("its checksum is wrong".into());
+        let damaged = || MarkError::Damaged("checksum mismatch".into());
         if self.crc != self.checksum() {
             return Err(damaged());
         }
@@ -187,7 +187,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkError> {
             let marker = Marker { format: u16::from(FORMAT), ..marker };
             marker.crc == marker.checksum()
         }) {
-            return Err(MarkError::Damaged(format!("it names format {format}")));
+            return Err(MarkError::Damaged(format!("invalid format number {format}")));
         }
         let known = u16::from(FORMAT);
         return Err(OpenError::UnknownFormat { disk: disk.name(), found: format, known }.into());

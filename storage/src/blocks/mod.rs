@@ -122,7 +122,7 @@ impl BlockStore {
         for DiskConfig { disk, capacity, read_only, known_as } in disks {
             let may_create = match known_as {
                 Some(id) => Err(format!(
-                    "it has no `{MARKER}` file, though this node knew it as disk {id}; is it mounted?"
+                    "its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?"
                 )),
                 None if read_only => Err(format!("it has no `{MARKER}` file, and is configured read-only")),
                 None => Ok(new_disk_id(&env, &volumes)),
@@ -331,7 +331,7 @@ impl BlockStore {
         self.blocking(move || {
             let _permit = permit;
             if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
-                tracing::debug!(block = %hash, %error, "the space of a block comes back when its file is compacted");
+                tracing::debug!(block = %hash, %error, "cannot free a block's space now; compaction will reclaim it");
             }
             volume.refresh();
             Ok(())

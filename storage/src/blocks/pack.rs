@@ -275,7 +275,7 @@ impl PackWriter {
 
     fn roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
         let segment = self.next;
-        self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("segment numbers are used up"))?;
+        self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("no segment numbers are left"))?;
         let path = segment_path(segment);
         // The spare file may have been deleted by an external cleanup of temporary files.
         let spare = self.spare.take().map(|spare| disk.rename(SPARE, &path).map(|()| spare));

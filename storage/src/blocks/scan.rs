@@ -63,7 +63,7 @@ impl Notes {
     pub(super) fn new(volume: &Arc<Volume>, from: Place) -> io::Result<Self> {
         let max_stored = volume.config.max_stored;
         let Place::Packed { segment: first, offset } = from else {
-            return Err(io::Error::other("notes lie behind packed blocks"));
+            return Err(io::Error::other("the checkpoint does not point into a segment"));
         };
         let mut work = VecDeque::new();
         for segment in list_segments(&*volume.disk)?.into_iter().filter(|segment| *segment >= first) {
@@ -291,7 +291,7 @@ impl Scan {
             reason,
         };
         let Some(hash) = plain_hash(name) else {
-            self.ready.push_back(damaged("not the name of a block".into(), 0));
+            self.ready.push_back(damaged("not a valid block file name".into(), 0));
             return Ok(());
         };
         if self.depth == ScanDepth::Names {

@@ -181,20 +181,20 @@ impl Volume {
     fn find_fault(&self) -> io::Result<Option<String>> {
         match marker::read(&*self.disk, &self.identity) {
             Ok(Some(id)) if id == self.id => {}
-            Ok(Some(other)) => return Ok(Some(format!("disk {other} is in its place"))),
+            Ok(Some(other)) => return Ok(Some(format!("disk {other} is mounted in its place"))),
             Ok(None) => {
                 let text =
-                    "its marker is gone: the directory was deleted, or the disk is not mounted any more";
+                    "its marker file is missing: the directory was deleted, or the disk is no longer mounted";
                 return Ok(Some(text.into()));
             }
             Err(MarkError::Damaged(reason)) => {
                 tracing::error!(
                     disk = self.name,
                     reason,
-                    "the marker of a data disk is damaged; writing it anew"
+                    "the marker file of a data disk is corrupt; rewriting it"
                 );
                 if !self.read_only && marker::write(&*self.disk, &self.identity, self.id).is_err() {
-                    return Err(io::Error::other("its marker is damaged and can't be written anew"));
+                    return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
             }
             Err(MarkError::Failed(reason)) => return Err(io::Error::other(reason)),
@@ -202,7 +202,7 @@ impl Volume {
         }
         for dir in [SEGMENTS, BLOCKS, TMP] {
             if !self.disk.exists(dir)? {
-                return Ok(Some(format!("its directory `{dir}` is gone")));
+                return Ok(Some(format!("its directory `{dir}` is missing")));
             }
         }
         // Who goes on writing to an open file without a name loses all of it.
@@ -250,7 +250,7 @@ impl Volume {
             WriteError::Write(error) => {
                 match error.kind() {
                     io::ErrorKind::NotFound => {
-                        self.event(Event::Gone(format!("a directory is gone: {error}")));
+                        self.event(Event::Gone(format!("a directory is missing: {error}")));
                     }
                     _ => self.event(Event::WriteFailed(error)),
                 }
@@ -496,7 +496,7 @@ impl Volume {
         if self.health().takes_deletions()
             && let Err(error) = self.packer.lock().cut(&*self.disk)
         {
-            tracing::debug!(disk = self.name, %error, "the last file of packed blocks keeps some room behind them");
+            tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
         }
     }
 
@@ -543,8 +543,8 @@ impl Volume {
 /// Applies an event and logs a change of state: the one place where a disk's trouble is reported.
 fn note(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
-        Some(Health::Healthy) => tracing::info!(disk = name, "data disk takes writes again"),
-        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk takes no new blocks"),
+        Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
+        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),
         Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
         None => {}
     }
@@ -577,14 +577,14 @@ pub(super) fn identify(
                 tracing::error!(
                     disk = disk.name(),
                     reason,
-                    "the marker of a data disk is damaged; writing it anew"
+                    "the marker file of a data disk is corrupt; rewriting it"
                 );
                 Ok(match marker::write(disk, identity, id) {
                     Ok(()) => Found::Marked(id),
-                    Err(_) => Found::Failed(format!("its `{MARKER}` file is damaged: {reason}; restore it")),
+                    Err(_) => Found::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it")),
                 })
             }
-            None => Ok(Found::Failed(format!("its `{MARKER}` file is damaged: {reason}; restore it"))),
+            None => Ok(Found::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
         },
         Err(MarkError::Failed(reason)) => Ok(Found::Failed(reason)),
         Err(MarkError::Refused(error)) => Err(error),

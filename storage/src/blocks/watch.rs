@@ -155,13 +155,11 @@ impl Inner {
                 if !old.read_only {
                     marker::make_dirs(disk).ok()?;
                 }
-                tracing::error!(disk = old.name, %id, "a data disk that was gone, or parts of it, is used again; \
-                    its blocks are checked");
+                tracing::error!(disk = old.name, %id, "a data disk that was wholly or partly missing is back in use; checking its blocks");
                 id
             }
             Ok(Some(id)) if !self.disks.read().volumes.contains_key(&id) => {
-                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is \
-                    mounted where one was gone; it is used");
+                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one; using it");
                 id
             }
             Ok(None) if !old.read_only && same_file_system(old) => {
@@ -171,15 +169,10 @@ impl Inner {
                         MarkError::Refused(error) => error.to_string(),
                         MarkError::Failed(reason) | MarkError::Damaged(reason) => reason,
                     };
-                    tracing::debug!(
-                        disk = old.name,
-                        reason,
-                        "a deleted data directory can't be made anew yet"
-                    );
+                    tracing::debug!(disk = old.name, reason, "cannot recreate a deleted data directory yet");
                     return None;
                 }
-                tracing::error!(disk = old.name, was = %old.id, now = %id, "a data directory was deleted; it is made \
-                    anew, empty, and its blocks are fetched from other nodes");
+                tracing::error!(disk = old.name, was = %old.id, now = %id, "a data directory was deleted; recreating it and fetching its blocks from other nodes");
                 id
             }
             _ => return None,
@@ -199,7 +192,7 @@ impl Inner {
         if !volume.health().takes_reads() {
             return None;
         }
-        tracing::info!(disk = absent.path, %id, "a data disk is there again");
+        tracing::info!(disk = absent.path, %id, "a data disk is back online");
         Some(volume)
     }
 

@@ -271,11 +271,11 @@ pub enum CommitError {
     Tables(TablesError),
     #[error(transparent)]
     Engine(MetaError),
-    #[error("entries of `{0}` follow from rows and may not be written directly")]
+    #[error("entries of `{0}` are derived from rows and cannot be written directly")]
     Derived(&'static str),
-    #[error("the layout moved on while the write was waiting: nothing of it is written")]
+    #[error("the layout changed while the write was queued; nothing was written")]
     StaleEpoch,
-    #[error("the node is stopping: the write was not done, or its outcome is unknown")]
+    #[error("the node is stopping: the write failed or its outcome is unknown")]
     Stopped,
 }
 

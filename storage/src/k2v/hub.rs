@@ -29,9 +29,9 @@ const OVERHEAD: usize = 256;
 /// Why watches were not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HubError {
-    #[error("no such session of watches (any more): begin another one")]
+    #[error("the watch session does not exist or has expired: start a new one")]
     Unknown,
-    #[error("too many watches at this node")]
+    #[error("too many watches on this node")]
     Full,
 }
 

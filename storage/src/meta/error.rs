@@ -9,15 +9,15 @@ pub enum MetaError {
     #[error("metadata: {doing} failed: {reason}; check the disk and its free space, then restart the node")]
     Io { doing: &'static str, reason: String },
     #[error(
-        "metadata: an earlier write or sync failed, so no more writes are taken; check the disk, then restart the node"
+        "metadata: writes are disabled because an earlier write or sync failed; check the disk, then restart the node"
     )]
     Poisoned,
     #[error(
-        "metadata: {what} is damaged: {reason}; restore the directory or let the node start empty and resync"
+        "metadata: {what} is corrupt: {reason}; restore the directory, or start the node with an empty one to resynchronize it"
     )]
     Corrupt { what: &'static str, reason: String },
     #[error(
-        "metadata: the directory has format {found}, this program reads up to format {known}; upgrade it"
+        "metadata: the directory has format {found}, but this release reads up to format {known}; upgrade Hayloft"
     )]
     UnknownFormat { found: u16, known: u16 },
     #[error(
@@ -36,7 +36,7 @@ pub enum MetaError {
     )]
     OtherNode { found: NodeId, expected: NodeId },
     #[error(
-        "metadata: {path} is in use by another process; stop it, or give this one its own `metadata_dir`"
+        "metadata: {path} is in use by another process; stop that process, or configure a different `metadata_dir`"
     )]
     Locked { path: PathBuf },
     #[error("metadata: the engine was closed")]

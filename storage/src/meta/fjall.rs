@@ -142,7 +142,7 @@ impl FjallEngine {
         let engine = Self::open_unclaimed(config)?;
         format::claim(&engine, identity)?;
         for space in format::vanished(&engine, &engine.made)? {
-            format::doubt(&engine, &format!("the tables of `{}` are gone", space.name()))?;
+            format::doubt(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
                 let mut unmark = Batch::new();
                 unmark.delete(Space::Node, format::INDEX_KEY);
@@ -152,7 +152,7 @@ impl FjallEngine {
         if let Some(damage) = &engine.damage {
             format::doubt(&engine, damage)?;
         }
-        let failed = io_error("looking for a mark");
+        let failed = io_error("checking for an earlier write failure");
         if engine.failed_mark.try_exists().map_err(&failed)? {
             format::doubt(&engine, "a write failed before the last start")?;
             std::fs::remove_file(&engine.failed_mark).map_err(&failed)?;
@@ -224,7 +224,7 @@ impl FjallEngine {
             && is_in_doubt
             && let Err(error) = std::fs::write(&self.failed_mark, doing)
         {
-            tracing::error!(%error, path = %self.failed_mark.display(), "can't note that a write failed");
+            tracing::error!(%error, path = %self.failed_mark.display(), "cannot record that a write failed");
         }
         engine_error(doing, error)
     }

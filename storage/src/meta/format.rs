@@ -37,7 +37,7 @@ impl Format for Record {
 pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {
     let Some(bytes) = engine.get(Space::Node, RECORD_KEY)? else {
         if let Some(space) = first_used(engine, Space::ALL)? {
-            let reason = format!("it holds `{}` entries but no format record", space.name());
+            let reason = format!("it contains `{}` entries but no format record", space.name());
             return Err(MetaError::corrupt("the metadata directory", reason));
         }
         return write_record(engine, identity);

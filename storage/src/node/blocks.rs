@@ -52,7 +52,7 @@ impl Blocks {
             // A damaged entry is as good as none: the block is put or fetched again, and the entry with it.
             let location = Location::decode(&entry);
             Ok(location
-                .inspect_err(|error| tracing::error!(%block, %error, "block index entry ignored"))
+                .inspect_err(|error| tracing::error!(%block, %error, "ignoring a corrupt block index entry"))
                 .ok())
         };
         self.rows.read_inline(read).await

@@ -75,11 +75,11 @@ impl Control {
         let text = if !layout.holds(self.id, partition) {
             "this node does not hold that partition"
         } else if self.layout_store.state(partition) != PartitionState::Member {
-            "this node is fetching that partition again"
+            "this node is resynchronizing that partition"
         } else if self.late_notes.load().is_some() {
-            "this node waits for the disk that knows what it acknowledged last"
+            "this node is waiting for a missing disk that holds its latest acknowledged writes"
         } else if self.membership.newer_incarnation().is_some() {
-            "this node's metadata is older than what others know of it"
+            "this node's metadata is older than the state that other nodes know"
         } else {
             return Ok(());
         };

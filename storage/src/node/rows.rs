@@ -45,7 +45,7 @@ impl Rows {
     pub fn plane(&self) -> Result<&DataPlane, RpcError> {
         let layout = self.control.cluster.layout();
         if layout.is_empty() {
-            return Err(RpcError::remote(RemoteCode::NotReady, "this node knows of no layout yet"));
+            return Err(RpcError::remote(RemoteCode::NotReady, "this node has no layout yet"));
         }
         Ok(self.plane.get_or_init(|| {
             let tables = Tables::new(layout.current.bits);

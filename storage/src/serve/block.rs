@@ -183,18 +183,23 @@ impl Service {
 
     pub(super) async fn find_block(&self, request: Request<FindBlock>) -> Answer {
         let block = request.message.block;
-        let none = || RpcError::remote(RemoteCode::NotFound, format!("no block {block} here"));
+        let none =
+            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
         let location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
         let found = self.node.blocks.store.find(&block, &location).await?;
         let Some((file, at, len, crc)) = found else {
-            return Err(RpcError::remote(RemoteCode::Unsupported, "the block can only be asked for"));
+            return Err(RpcError::remote(
+                RemoteCode::Unsupported,
+                "the block cannot be read directly from disk; request it by RPC",
+            ));
         };
         reply(&FoundBlock { file, at, len, crc })
     }
 
     /// The envelope of a block, whole as it was stored.
     async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
-        let none = || RpcError::remote(RemoteCode::NotFound, format!("no block {block} here"));
+        let none =
+            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
         let mut location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
@@ -209,7 +214,7 @@ impl Service {
             Ok(envelope) => Ok(envelope),
             Err(error) => {
                 if error.is_lost_copy() || !self.node.blocks.store.is_readable(&location) {
-                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching another");
+                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
                     self.background.check_blocks(&[block]).await?;
                 }
                 Err(error.into())
@@ -267,7 +272,7 @@ async fn pass_on(
         };
         let pause = PASS_AGAIN.wait(tries);
         if !error.is_passing() || left <= pause {
-            tracing::debug!(block = %put.block, node = %node.short(), %error, "not passed on");
+            tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;
         }
         tokio::time::sleep(pause).await;
@@ -280,7 +285,9 @@ fn refuse_deleted(refused: &[Hash]) -> Result<(), RpcError> {
         None => Ok(()),
         Some(block) => Err(RpcError::remote(
             RemoteCode::Conflict,
-            format!("the reference to block {block} was deleted: its version was given up as abandoned"),
+            format!(
+                "the reference to block {block} was deleted: its version was garbage collected as abandoned"
+            ),
         )),
     }
 }

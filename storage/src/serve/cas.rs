@@ -23,7 +23,8 @@ impl Service {
         }
         self.node.rows.metadata_space.check()?;
         let done = self.node.rows.submit_at(epoch, Job::prepare(message)).await?;
-        let mut prepared = done.prepared.ok_or_else(|| RpcError::internal("a prepare without an answer"))?;
+        let mut prepared =
+            done.prepared.ok_or_else(|| RpcError::internal("the prepare request produced no result"))?;
         if self.node.control.sabotage.ignore_changes {
             prepared.along.clear();
         }
@@ -40,7 +41,7 @@ impl Service {
             return reply(&AcceptReply::Accepted);
         }
         let done = self.node.rows.submit_at(epoch, Job::accept(message).asked_at(self.asked_ms())).await?;
-        reply(&done.accepted.ok_or_else(|| RpcError::internal("an accept without an answer"))?)
+        reply(&done.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?)
     }
 
     pub(super) async fn release_promises(

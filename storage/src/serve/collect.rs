@@ -25,7 +25,7 @@ fn at_most(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
     if count <= most {
         return Ok(());
     }
-    Err(RpcError::bad_request(format!("{count} {what}, at most {most} are taken")))
+    Err(RpcError::bad_request(format!("{count} {what} exceed the limit of {most}")))
 }
 
 /// Where a tombstone that a peer sends is placed. It must be one, and of that partition.
@@ -36,7 +36,7 @@ fn place_of_tombstone(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
         Ok((!row.is_live()).then(|| Hash::of(&row.partition_key())))
     }
     let place = with_row!(table, R => check::<R>(bytes)).map_err(|e| RpcError::bad_request(e.to_string()))?;
-    place.ok_or_else(|| RpcError::bad_request("a row to be held as a tombstone is live"))
+    place.ok_or_else(|| RpcError::bad_request("a row sent as a tombstone is live"))
 }
 
 impl Service {
@@ -49,7 +49,7 @@ impl Service {
         for bytes in &rows {
             let place = place_of_tombstone(table, bytes)?;
             if layout.partition_of(&place) != partition {
-                return Err(RpcError::bad_request("a tombstone is of another partition"));
+                return Err(RpcError::bad_request("a tombstone belongs to another partition"));
             }
             self.node.control.check_place(&place)?;
         }
@@ -73,12 +73,12 @@ impl Service {
         let Request { epoch, message: CollectTombstones { table, partition, rows }, .. } = request;
         at_most(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         if !self.node.control.is_member(partition) {
-            let text = format!("this node takes no part in partition {}", partition.0);
+            let text = format!("this node is not a replica of partition {}", partition.0);
             return Err(RpcError::remote(RemoteCode::NotReady, text));
         }
         let of_partition = |key: &ByteBuf| key.starts_with(&partition.0.to_be_bytes());
         if !rows.iter().all(|(key, _)| of_partition(key)) {
-            return Err(RpcError::bad_request("a tombstone is of another partition"));
+            return Err(RpcError::bad_request("a tombstone belongs to another partition"));
         }
         let hash = |bytes: [u8; 16]| u128::from_le_bytes(bytes);
         let rows = rows.into_iter().map(|(key, row)| (table, Bytes::from(key.into_vec()), hash(row.0)));

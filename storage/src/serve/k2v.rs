@@ -35,7 +35,7 @@ fn check_key(key: &str) -> Result<(), RpcError> {
     if key.len() <= MAX_K2V_KEY {
         return Ok(());
     }
-    Err(RpcError::bad_request(format!("a K2V key has {} bytes, at most {MAX_K2V_KEY} are taken", key.len())))
+    Err(RpcError::bad_request(format!("a K2V key of {} bytes exceeds the limit of {MAX_K2V_KEY}", key.len())))
 }
 
 fn hub_error(error: HubError) -> RpcError {
@@ -56,14 +56,19 @@ impl Service {
     async fn insert_and_spread(&self, request: Request<InsertK2v>) -> Answer {
         let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
         if items.len() > MAX_K2V_INSERTS {
-            return Err(RpcError::bad_request(format!("{} items, at most {MAX_K2V_INSERTS}", items.len())));
+            return Err(RpcError::bad_request(format!(
+                "{} items exceed the limit of {MAX_K2V_INSERTS}",
+                items.len()
+            )));
         }
         let mut places = Vec::with_capacity(items.len());
         for item in &items {
             check_key(&item.partition_key)?;
             check_key(&item.sort_key)?;
             if item.value.as_ref().is_some_and(|value| value.len() > MAX_K2V_VALUE) {
-                return Err(RpcError::bad_request(format!("a K2V value is over {MAX_K2V_VALUE} bytes")));
+                return Err(RpcError::bad_request(format!(
+                    "a K2V value exceeds the limit of {MAX_K2V_VALUE} bytes"
+                )));
             }
             places.push(place(&bucket, &item.partition_key));
         }
@@ -83,7 +88,7 @@ impl Service {
         spread(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_late).await.map_err(
             |e| {
                 // Written here, and it may spread: the caller may try another node, once, and must not call it undone.
-                RpcError::internal(format!("written here, and not on enough nodes yet: {e}"))
+                RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
             },
         )?;
         reply(&InsertK2vReply { refused })

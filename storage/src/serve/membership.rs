@@ -54,7 +54,7 @@ impl Service {
         if self.node.control.cluster.learn(request.layout).await {
             return reply(&());
         }
-        Err(RpcError::remote(RemoteCode::Conflict, "the layout could not be adopted; see this node's log"))
+        Err(RpcError::remote(RemoteCode::Conflict, "cannot adopt the layout; see this node's log"))
     }
 
     /// Partitions that hold rows. Control rows and block references are rows, so nothing is left out.
@@ -117,7 +117,7 @@ impl Service {
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {
         let metadata = self.node.rows.metadata_space.now().unwrap_or_default();
         let own = self.node.control.membership.peers().into_iter().find(|info| info.id == self.node.id);
-        let info = own.ok_or_else(|| RpcError::internal("this node does not know itself"))?;
+        let info = own.ok_or_else(|| RpcError::internal("this node is missing from its own member list"))?;
         let (background, now) = (self.background.clone(), self.node.env.now());
         let count =
             move |rows: &Rows| Ok(background.block_work.fetched.left(&*rows.engine.snapshot(), now)?);

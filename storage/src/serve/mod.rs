@@ -66,7 +66,7 @@ macro_rules! answers {
                 let answer: futures::future::BoxFuture<'_, Answer> = match call.method {
                     $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
                     other => {
-                        return Err(RpcError::remote(RemoteCode::Unsupported, format!("no message has number {other}")));
+                        return Err(RpcError::remote(RemoteCode::Unsupported, format!("unknown message type {other}")));
                     }
                 };
                 answer.await

@@ -39,7 +39,7 @@ impl Service {
     ) -> Answer {
         let SetVariable { name, value } = request;
         let number = value.trim().parse::<u32>().map_err(|_| {
-            RpcError::bad_request(format!("{value:?} is not a number: {name} takes a whole number from 0 on"))
+            RpcError::bad_request(format!("{value:?} is not a number: {name} must be a non-negative integer"))
         });
         if let Some(slot) = name
             .strip_suffix(TRANQUILITY)
@@ -48,10 +48,10 @@ impl Service {
             slot.set_tranquility(number?);
         } else {
             let known = self.all_variables().await?.values;
-            let what = if known.contains_key(&name) { "can only be read" } else { "is not known" };
+            let what = if known.contains_key(&name) { "is read-only" } else { "does not exist" };
             let settable: Vec<String> =
                 known.into_keys().filter(|name| name.ends_with(TRANQUILITY)).collect();
-            let text = format!("the variable {name} {what}; these can be set: {}", settable.join(", "));
+            let text = format!("the variable {name} {what}; writable variables: {}", settable.join(", "));
             return Err(RpcError::bad_request(text));
         }
         reply(&self.all_variables().await?)
@@ -139,7 +139,7 @@ impl Service {
 
     pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> Answer {
         let Some(snapshots) = self.background.snapshots.clone() else {
-            return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no place for snapshots"));
+            return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no snapshot directory"));
         };
         let taken = snapshots.take(&self.node.env, &self.node.rows.engine).await;
         reply(&taken.map_err(|e| RpcError::remote(RemoteCode::Io, e.to_string()))?)

@@ -20,13 +20,16 @@ impl Service {
         let node = self.node.clone();
         self.node.env.spawn("repair a row", async move {
             match replace(&node, &row).await {
-                Ok(true) => tracing::warn!(table = row.table.name(), "a damaged row was replaced by a copy"),
+                Ok(true) => tracing::warn!(
+                    table = row.table.name(),
+                    "replaced a corrupt row with another replica's copy"
+                ),
                 Ok(false) => tracing::error!(
                     table = row.table.name(),
                     key = hex::encode(&row.sort_key),
-                    "a row is damaged, and no other node has a copy that is whole"
+                    "a row is corrupt, and no other node has an intact copy"
                 ),
-                Err(error) => tracing::warn!(%error, "a damaged row could not be replaced yet"),
+                Err(error) => tracing::warn!(%error, "cannot replace a corrupt row yet"),
             }
             drop(alone);
         });

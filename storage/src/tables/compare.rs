@@ -229,7 +229,7 @@ pub fn page(view: &dyn View, ask: &SyncRows) -> Result<SyncRowsReply, TablesErro
                 }
                 // The asker may get it from others; all other rows must not wait for it.
                 Err(error @ TablesError::Damaged { .. }) => {
-                    tracing::error!(%error, "a row is not given to a replica");
+                    tracing::error!(%error, "skipping an unreadable row that a replica requested");
                 }
                 Err(error) => return Err(error),
             }

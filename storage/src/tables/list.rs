@@ -94,8 +94,9 @@ impl Lister<'_> {
     fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
         self.visits_left -= 1;
         let stored = Stored::parse(self.table, key, value)?;
-        let (plain, slot) = sort_key::split(&key[self.base.len()..])
-            .ok_or_else(|| TablesError::damaged(self.table, key, "its sort key begins with no object key"))?;
+        let (plain, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
+            TablesError::damaged(self.table, key, "its sort key does not start with an object key")
+        })?;
         if self.table == TableId::Object && slot != OBJECT {
             // Kept versions, which are listed by themselves. The next key may be thousands of rows away.
             let behind = range::after_prefix(&[self.base, &sort_key::whole(&plain)].concat());

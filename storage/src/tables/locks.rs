@@ -35,7 +35,7 @@ pub(super) fn check(
     };
     let why = match new.live().filter(|new| new.id == version.id) {
         Some(same) if lock.may_become(lock_of(same).retention, now_ms, true) => None,
-        Some(_) => Some("its retention can be made longer only".to_owned()),
+        Some(_) => Some("its retention period can only be extended".to_owned()),
         // The version `null` moves to a row of its own when it is replaced.
         None if old.is_current()
             && read(&ObjectRow::sort_key_of(&old.key, Slot::KEPT_NULL))?.is_some_and(|row| goes_on(&row)) =>

@@ -104,16 +104,16 @@ pub enum TablesError {
     /// The sender's fault; nothing of its request is written.
     #[error(transparent)]
     Row(#[from] RowError),
-    #[error("{} row refused: {len} bytes, at most {max} are taken", table.name())]
+    #[error("{} row rejected: {len} bytes exceed the limit of {max}", table.name())]
     TooLarge { table: TableId, len: usize, max: usize },
     #[error(
-        "{} row with key {key}: the stored form is damaged: {reason}; the row has to come from another replica",
+        "{} row with key {key} is corrupt: {reason}; it must be restored from another replica",
         table.name()
     )]
     Damaged { table: TableId, key: String, reason: String },
-    #[error("{what} is damaged: {reason}")]
+    #[error("{what} is corrupt: {reason}")]
     DamagedEntry { what: &'static str, reason: String },
-    #[error("{} rows are not written conditionally", _0.name())]
+    #[error("{} rows do not support conditional writes", _0.name())]
     NotGoverned(TableId),
     #[error("an accept must begin with the row of its ballot")]
     NotOfBallot,

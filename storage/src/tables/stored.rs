@@ -72,7 +72,7 @@ impl Stored {
     /// Reads the head of a stored value.
     pub fn parse(table: TableId, key: &[u8], value: &Bytes) -> Result<Self, TablesError> {
         let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH>(), value.get(HASH)) else {
-            return Err(TablesError::damaged(table, key, "shorter than its head"));
+            return Err(TablesError::damaged(table, key, "it is shorter than its header"));
         };
         Ok(Self {
             hash: u128::from_le_bytes(*hash),
@@ -93,9 +93,9 @@ impl Stored {
         let mut row: R = self.decode_short(key)?;
         if self.has_detail {
             let detail =
-                detail.ok_or_else(|| TablesError::damaged(R::TABLE, key, "its detail is missing"))?;
+                detail.ok_or_else(|| TablesError::damaged(R::TABLE, key, "its detail record is missing"))?;
             if row_hash(R::TABLE, key, &self.short, Some(&detail)) != self.hash {
-                return Err(TablesError::damaged(R::TABLE, key, "its detail is another row's"));
+                return Err(TablesError::damaged(R::TABLE, key, "its detail record belongs to another row"));
             }
             row.attach(&detail).map_err(|e| TablesError::damaged(R::TABLE, key, e))?;
         }

@@ -35,14 +35,14 @@ pub(super) async fn lock<'a>(
     let lock = node.blocks.locks.of(block).write();
     tokio::time::timeout(LOCK_PATIENCE, lock)
         .await
-        .map_err(|_| WorkerError::Other("blocks of the same group are being stored for too long".into()))
+        .map_err(|_| WorkerError::Other("timed out waiting for puts that hold the block's lock".into()))
 }
 
 /// Waits until every put that was under way has had its index entry committed, or has failed.
 pub(super) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
     for lock in node.blocks.locks.all() {
         let waited = tokio::time::timeout(LOCK_PATIENCE, lock.write()).await;
-        drop(waited.map_err(|_| WorkerError::Other("blocks are being stored for too long".into()))?);
+        drop(waited.map_err(|_| WorkerError::Other("timed out waiting for puts in flight".into()))?);
     }
     // A put whose caller went away has left its lock, but perhaps a job in the queue.
     Ok(node.rows.plane()?.commit.barrier().await?)
@@ -51,7 +51,7 @@ pub(super) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
 async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
     match tokio::time::timeout(PUT_PATIENCE, put).await {
         Ok(done) => Ok(done?),
-        Err(_) => Err(WorkerError::Other("the disk takes too long to store the block".into())),
+        Err(_) => Err(WorkerError::Other("timed out writing the block to disk".into())),
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn store(
 /// Frees bytes that no index entry names any more. A disk that can't do it now keeps them until it is scrubbed.
 async fn free(node: &Arc<Node>, block: &Hash, location: &Location) {
     if let Err(error) = node.blocks.store.delete(block, location).await {
-        tracing::debug!(%block, %error, "the bytes of a block stay where they are for now");
+        tracing::debug!(%block, %error, "cannot delete a block's data yet");
     }
 }
 
@@ -238,7 +238,7 @@ async fn give_up_locked(
     why: &BlockError,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
-    tracing::warn!(%block, error = %why, "this node's copy of a block is lost; another is fetched");
+    tracing::warn!(%block, error = %why, "this node's copy of a block is lost; fetching it from another node");
     background.check_blocks(&[block]).await?;
     let job = Job::relocate(block, location.encode().into(), None);
     let done = node.rows.plane()?.commit.submit(job).await?;
@@ -257,7 +257,7 @@ pub(super) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> 
     let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had) };
     match Location::decode(&entry) {
         Ok(location) => free(node, &block, &location).await,
-        Err(error) => tracing::error!(%block, %error, "a released block lies at an unreadable place"),
+        Err(error) => tracing::error!(%block, %error, "cannot decode the location of a released block"),
     }
     Ok(true)
 }

@@ -92,7 +92,7 @@ impl Worker for BlockScan {
                 .await?;
             self.0.lock().reopened = node.blocks.store.reopened();
             report.begin(node.env.now(), all);
-            tracing::info!("blocks are compared with references and disks");
+            tracing::info!("block scan started: comparing the index with references and disks");
         }
         self.go_on(background, &round, report).await
     }
@@ -154,10 +154,10 @@ impl BlockScan {
             .await?;
         report.count(looked, 0);
         report.progress(round.done + looked, round.all.max(round.done + looked));
-        report.notes(vec![format!("found so far: {}", round.faults + found)]);
+        report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
         if ended {
             let found = round.faults + found;
-            tracing::info!(found, "blocks have been compared with references and disks");
+            tracing::info!(found, "block scan finished");
         }
         Ok(Next::Again)
     }
@@ -225,7 +225,7 @@ impl BlockScan {
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
                 let list = unnamed(node, disk.disk, directory);
                 let Ok(list) = tokio::time::timeout(LIST_PATIENCE, list).await else {
-                    let error = format!("disk {} takes too long to list a directory; passed over", disk.disk);
+                    let error = format!("disk {} timed out listing a directory and was skipped", disk.disk);
                     report.error(node.env.now(), &error);
                     continue;
                 };

@@ -88,12 +88,14 @@ impl BlockWork {
             let read = node.env.run_blocking(move || engine.get(Space::Node, &round_key(name))).await;
             let kept = read.map_err(|e| WorkerError::Other(e.to_string()))??;
             let round = kept.map(|bytes| codec::decode(&bytes)).transpose().unwrap_or_else(|error| {
-                tracing::error!(name, %error, "the record of background work is damaged; its round begins anew");
+                tracing::error!(name, %error, "a worker's progress record is corrupt; restarting its round");
                 None
             });
             rounds.insert(name, round.unwrap_or_default());
         }
-        rounds.get_mut(name).ok_or_else(|| WorkerError::Other("a round was just put in place".into()))
+        rounds
+            .get_mut(name)
+            .ok_or_else(|| WorkerError::Other("the record of a newly started round is missing".into()))
     }
 }
 

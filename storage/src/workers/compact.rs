@@ -190,14 +190,16 @@ async fn compact_stretch(
         report.count(0, copy(background, rest).await?);
     }
     if still_named(node, disk, segment, blocks).await? {
-        return Err(WorkerError::Other(format!("blocks still lie in segment {segment} of disk {disk}")));
+        return Err(WorkerError::Other(format!(
+            "segment {segment} of disk {disk} still contains live blocks"
+        )));
     }
     // The entries that lead away from the file must outlive it, and so must the rows that stand in its notes.
     let engine = node.rows.engine.clone();
     reading(node, move |_| Ok(engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;
     report.count(1, 0);
-    tracing::debug!(%disk, segment, "a file of packed blocks was compacted");
+    tracing::debug!(%disk, segment, "compacted a segment");
     Ok(None)
 }
 

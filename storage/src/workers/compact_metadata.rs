@@ -56,7 +56,7 @@ impl Worker for MetadataCompaction {
                     continue;
                 }
                 let error = format!(
-                    "metadata_dir has no room to compact `{}`: that may take {} bytes; free some space",
+                    "metadata_dir has too little free space to compact `{}`, which may need {} bytes; free some space",
                     stats.space.name(),
                     stats.bytes
                 );

@@ -18,7 +18,7 @@ pub fn watch(background: &Arc<Background>) {
         loop {
             node.rows.metadata_space.refresh(&node.env).await;
             if let Err(error) = node.blocks.store.refresh().await {
-                tracing::warn!(%error, "the data disks could not be looked at");
+                tracing::warn!(%error, "cannot check the data disks");
             }
             if node.blocks.store.has_gone() {
                 revive(&background).await;
@@ -35,7 +35,7 @@ async fn revive(background: &Background) {
     let blocks = node.blocks.store.clone();
     let Ok(returned) = node.env.run_blocking(move || blocks.returned()).await else { return };
     if let Err(error) = late_disk::catch_up(background, &returned).await {
-        tracing::error!(%error, "a disk is there again and can't be used yet; it is tried again");
+        tracing::error!(%error, "a disk is back but cannot be used yet; retrying");
         return;
     }
     let (blocks, index) = (node.blocks.store.clone(), EngineIndex(engine.clone()));
@@ -45,7 +45,7 @@ async fn revive(background: &Background) {
     let Ok(stats) = node.blocks.store.stats().await else { return };
     let engine = engine.clone();
     if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::keep(&*engine, &stats)).await {
-        tracing::error!(%error, "which disk lies where could not be noted");
+        tracing::error!(%error, "cannot record the paths of the data disks");
     }
     background.workers.wake(BLOCK_SCAN);
 }

@@ -156,7 +156,7 @@ async fn drop_versions(
 /// An error that did not keep other work from being done. What failed stays in the queue.
 pub(super) fn note(node: &Node, report: &Report, error: Option<WorkerError>) {
     if let Some(error) = error {
-        tracing::debug!(%error, "background work has to wait");
+        tracing::debug!(%error, "background work is postponed");
         report.error(node.env.now(), &error);
     }
 }
@@ -250,7 +250,7 @@ impl Upload {
             for bytes in reply.rows.iter().flatten() {
                 let row: ObjectRow = decode(bytes)?;
                 if row.stamp >= completed {
-                    let text = "a completed object is not on enough nodes yet; its upload's parts are kept";
+                    let text = "a completed object is not on a quorum yet; keeping the parts of its upload";
                     return Err(WorkerError::Other(text.into()));
                 }
             }

@@ -19,7 +19,7 @@ pub enum WorkerError {
     Commit(#[from] CommitError),
     #[error(transparent)]
     Block(#[from] BlockError),
-    #[error("no other node that should hold the block has a good copy")]
+    #[error("no other replica has an intact copy of the block")]
     NoCopyElsewhere,
     #[error("{0}")]
     Other(String),

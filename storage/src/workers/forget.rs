@@ -110,7 +110,7 @@ impl PartitionDrop {
         }
         self.emptied.lock().insert(partition);
         background.workers.wake(BLOCK_RESYNC);
-        tracing::info!(partition = partition.0, "rows of an earlier membership dropped");
+        tracing::info!(partition = partition.0, "dropped the rows of a previously held partition");
         Ok(())
     }
 

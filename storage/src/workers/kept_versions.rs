@@ -61,7 +61,9 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
     let mut found = operation.prepare().await.map_err(other)?;
     loop {
         if found != Found::Row {
-            return Err(other("others keep writing the object of a version that is to be let go of"));
+            return Err(other(
+                "cannot garbage collect a version yet: its object is being written concurrently",
+            ));
         }
         let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
         let kept: Option<ObjectRow> = kept.map(|row| codec::decode(&row)).transpose().map_err(other)?;

@@ -51,13 +51,13 @@ pub(super) async fn catch_up(background: &Background, returned: &[Returned]) -> 
         let found = match found.map_err(|_| CommitError::Stopped)? {
             Ok(found) => found,
             Err(error) => {
-                tracing::error!(disk = %mark.disk, %error, "what was stored last can't be read");
+                tracing::error!(disk = %mark.disk, %error, "cannot read the write-ahead records of a disk that is back");
                 continue;
             }
         };
         let epoch = node.control.cluster.layout().epoch;
         if notes::are_outdated(&found, epoch) {
-            return give_up(node, "the layout has changed before the disk came").await;
+            return give_up(node, "the layout changed before the missing disk was back").await;
         }
         note_marks::carry_out_all(node, found).await?;
         if node.control.cluster.layout().epoch != epoch {
@@ -67,7 +67,7 @@ pub(super) async fn catch_up(background: &Background, returned: &[Returned]) -> 
         if others.is_empty() {
             forget_notes(node).await?;
             tracing::info!(
-                "the disk has come that knows what this node acknowledged last: it takes part again"
+                "the missing disk is back and its write-ahead records were replayed; this node serves its partitions again"
             );
             background.workers.wake(layout_sync::NAME);
         } else {
@@ -94,14 +94,14 @@ pub(super) async fn look(
     if pull::ready_sources(node, layout, &partitions).await?.len() < partitions.len() {
         return Ok(Some(LOOK));
     }
-    give_up(node, "the disk does not come").await?;
+    give_up(node, "timed out waiting for the missing disk").await?;
     Ok(None)
 }
 
 async fn give_up(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
     tracing::error!(
         reason,
-        "this node may lack what it acknowledged last: partitions are pulled anew from others"
+        "this node may be missing writes that it acknowledged; resynchronizing its partitions from other nodes"
     );
     let known = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
     trust_nothing(node, known.saturating_add(1)).await

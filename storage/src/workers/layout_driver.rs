@@ -113,7 +113,12 @@ impl LayoutDriver {
         let (version, phase) = (next.current.version, next.phase);
         match Agreement::new(node.control.membership.clone()).agree(layout, next).await {
             Ok(agreed) => {
-                tracing::info!(epoch = agreed.epoch, version, ?phase, "the layout's next phase has begun");
+                tracing::info!(
+                    epoch = agreed.epoch,
+                    version,
+                    ?phase,
+                    "the layout change entered its next phase"
+                );
                 Ok(())
             }
             // Somebody else's came first: from there on.
@@ -140,7 +145,7 @@ fn say_what_is_synced(node: &Node) {
 fn describe(node: &Node, layout: &ActiveLayout, report: &Report) {
     let waits = waits_for(layout, &node.control.membership.progress());
     let mut notes = vec![format!(
-        "version {}, {:?}, epoch {}, {} waiting behind it",
+        "version {}, {:?}, epoch {}, {} more queued",
         layout.current.version,
         layout.phase,
         layout.epoch,

@@ -150,11 +150,15 @@ impl Worker for LayoutSync {
         say_lost(&state, report);
         if done == tasks.len() && waiting.is_empty() {
             match node.control.layout_store.set_synced(version).await {
-                Ok(()) => tracing::info!(version, partitions = done, "this node's copies are complete"),
+                Ok(()) => tracing::info!(
+                    version,
+                    partitions = done,
+                    "layout sync finished: this node's copies are complete"
+                ),
                 Err(SyncedError::Meta(error)) => return Err(error.into()),
                 // The layout moved on just now.
                 Err(SyncedError::NotSynced(reason)) => {
-                    tracing::debug!(version, %reason, "not complete after all");
+                    tracing::debug!(version, %reason, "layout sync is not complete yet");
                 }
             }
             return Ok(Next::Again);
@@ -170,7 +174,7 @@ impl Worker for LayoutSync {
 
 fn say_lost(state: &State, report: &Report) {
     let lost: u64 = state.blocks.values().map(|blocks| blocks.lost).sum();
-    let note = format!("{lost} blocks are lost: no node that should hold them has a readable copy");
+    let note = format!("{lost} blocks are lost: no replica has a readable copy");
     report.notes(if lost > 0 { vec![note] } else { Vec::new() });
 }
 
@@ -266,11 +270,7 @@ async fn look(
         blocks.again_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
-            tracing::error!(
-                partition = partition.0,
-                lost,
-                "blocks are lost: no node that should hold them has a readable copy"
-            );
+            tracing::error!(partition = partition.0, lost, "blocks are lost: no replica has a readable copy");
         } else if !blocks.done {
             blocks.lost = 0;
         }

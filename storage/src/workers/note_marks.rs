@@ -27,7 +27,7 @@ pub fn watch(node: &Arc<Node>) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if let Err(error) = move_marks(&node, false).await {
-                tracing::debug!(%error, "the notes on the data disks still count");
+                tracing::debug!(%error, "cannot advance the write-ahead checkpoints; retrying");
             }
         }
     });
@@ -73,7 +73,7 @@ pub async fn carry_out(node: &Arc<Node>, found: Found) -> Result<(), RpcError> {
 /// Replays notes concurrently. Their order does not matter, because rows merge.
 pub(super) async fn carry_out_all(node: &Arc<Node>, notes: Vec<Noted>) -> Result<(), RpcError> {
     if !notes.is_empty() {
-        tracing::info!(notes = notes.len(), "what was stored just before the last end is looked through");
+        tracing::info!(notes = notes.len(), "replaying write-ahead records");
     }
     let mut carried = stream::iter(notes).map(|noted| carry_out_one(node, noted)).buffer_unordered(PARALLEL);
     while let Some(done) = carried.next().await {
@@ -86,7 +86,7 @@ async fn carry_out_one(node: &Node, Noted { block, location, note }: Noted) -> R
     let Note { epoch, write } = match codec::decode(&note) {
         Ok(note) => note,
         Err(error) => {
-            tracing::error!(%block, %error, "a note to a block is passed over");
+            tracing::error!(%block, %error, "skipping a write-ahead record that cannot be decoded");
             return Ok(());
         }
     };

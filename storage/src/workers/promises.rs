@@ -81,7 +81,7 @@ pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Res
             reply.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into())).collect();
         let forward = next.as_ref().is_none_or(|next| *next > request.from);
         if !forward || entries.iter().any(|(key, _)| !key.starts_with(&prefix)) {
-            return Err(RpcError::bad_request("a peer answers promises of another partition").into());
+            return Err(RpcError::bad_request("a peer returned promises of another partition").into());
         }
         count += entries.len() as u64;
         if !entries.is_empty() {
@@ -204,7 +204,7 @@ impl Promises {
             }
             if let Err(error) = cas::rewrite(&node.control.cluster, &self.clock, row).await {
                 // It stays as it is, and is tried again in the next pass.
-                tracing::debug!(%error, "a promise could not be settled yet");
+                tracing::debug!(%error, "cannot settle a promise yet");
                 report.error(node.env.now(), &error);
             }
         }

@@ -142,7 +142,7 @@ pub(super) async fn ready_sources(
     }
     ready.retain(|_, ready| ready.peers.len() >= ready.needed);
     if ready.len() < partitions.len() {
-        tracing::debug!(partitions = partitions.len() - ready.len(), "waiting for other copies");
+        tracing::debug!(partitions = partitions.len() - ready.len(), "waiting for other replicas");
     }
     Ok(ready)
 }
@@ -194,7 +194,7 @@ async fn pull_table(
             Some(true) => {}
             Some(false) => return Ok(pulled),
             None => {
-                let text = format!("{} answers rows in circles", source.peer.short());
+                let text = format!("{} returned pages of rows that make no progress", source.peer.short());
                 return Err(WorkerError::Other(text));
             }
         }

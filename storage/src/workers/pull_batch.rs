@@ -90,9 +90,9 @@ async fn pull_promises_and_compare(
 
 fn log_failure(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
     if error.is_passing() {
-        tracing::debug!(peer = %peer.short(), %error, "a partition could not be copied yet");
+        tracing::debug!(peer = %peer.short(), %error, "cannot copy a partition yet");
     } else {
-        tracing::warn!(peer = %peer.short(), %error, "a partition could not be copied; retrying");
+        tracing::warn!(peer = %peer.short(), %error, "cannot copy a partition; retrying");
         report.error(node.env.now(), error);
     }
 }

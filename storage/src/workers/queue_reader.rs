@@ -195,7 +195,7 @@ async fn set_right(
         return Ok(());
     }
     for key in &damaged {
-        tracing::error!(key = hex::encode(key), "a queued piece of work can't be read and is dropped");
+        tracing::error!(key = hex::encode(key), "dropping a queue entry that cannot be decoded");
     }
     let mut batch = queue::done(damaged);
     batch.extend(queue::entries(dated(ahead), now_ms));

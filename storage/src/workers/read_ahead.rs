@@ -108,7 +108,7 @@ impl Source {
     pub(super) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
         let Some(from) = self.next.take() else { return Vec::new() };
         self.read(node, from).await.unwrap_or_else(|error| {
-            tracing::info!(from = %self.node.short(), %error, "blocks are fetched without reading ahead");
+            tracing::info!(from = %self.node.short(), %error, "read-ahead failed; fetching blocks without it");
             Vec::new()
         })
     }

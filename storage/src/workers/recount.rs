@@ -51,7 +51,7 @@ impl Worker for Recount {
         match correct(background, Partition(partition)).await {
             Ok(found) => wrong += found,
             Err(error) => {
-                tracing::error!(partition, %error, "a partition could not be counted; the next one is");
+                tracing::error!(partition, %error, "cannot recount a partition; continuing with the next");
                 report.error(node.env.now(), &error);
             }
         }
@@ -61,8 +61,8 @@ impl Worker for Recount {
         let next = partition.checked_add(1).filter(|_| done < all);
         *self.next.lock() = next.map(|next| (next, wrong));
         if next.is_none() {
-            tracing::info!(wrong, "fingerprints and counters were counted anew");
-            report.notes(vec![format!("{wrong} fingerprints and counters were wrong and are right now")]);
+            tracing::info!(wrong, "recount of fingerprints and counters finished");
+            report.notes(vec![format!("corrected {wrong} fingerprints and counters")]);
         }
         Ok(Next::Again)
     }
@@ -80,11 +80,7 @@ async fn correct(background: &Arc<Background>, partition: Partition) -> Result<u
         reading(node, move |node| recount::recount(&*node.rows.engine.snapshot(), partition.0)).await?;
     let wrong = correction.len();
     if wrong > 0 {
-        tracing::warn!(
-            partition = partition.0,
-            wrong,
-            "fingerprints or counters are wrong; they are corrected"
-        );
+        tracing::warn!(partition = partition.0, wrong, "correcting wrong fingerprints or counters");
         node.rows.plane()?.commit.submit(Job::correct(correction)).await?;
     }
     Ok(wrong)

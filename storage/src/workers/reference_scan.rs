@@ -66,7 +66,7 @@ pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
         }
         from = next;
     }
-    tracing::info!(queued, "every reference is queued to be looked at");
+    tracing::info!(queued, "queued all block references for checking");
     Ok(queued)
 }
 
@@ -75,7 +75,7 @@ pub fn start(node: &Arc<Node>) {
     let this = node.clone();
     node.env.spawn("reference scan", async move {
         if let Err(error) = run(&this).await {
-            tracing::error!(%error, "references could not be queued to be looked at; start the repair again");
+            tracing::error!(%error, "cannot queue the block references for checking; run `hayloft repair refs` again");
         }
     });
 }

@@ -182,7 +182,7 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
                 let told = this.control.cluster.call(member, &done, Body::empty(), TELL_DEADLINE).await;
                 if let Err(error) = told {
                     // It will find out by itself.
-                    tracing::debug!(node = %member.short(), %error, "a replica was not told of finished work");
+                    tracing::debug!(node = %member.short(), %error, "cannot notify a replica of finished work");
                     return;
                 }
             }

@@ -25,7 +25,7 @@ pub async fn start(background: &Arc<Background>, repair: Repair) -> Result<(), W
         Repair::ScrubCancel => scrub::cancel(background).await?,
         Repair::TrustLost => {
             let lost = background.node.control.layout_store.lost();
-            tracing::warn!(partitions = lost.len(), "an operator takes what is here for all there is");
+            tracing::warn!(partitions = lost.len(), "an operator accepted this node's metadata as complete");
             late_disk::forget_notes(&background.node).await?;
             for partition in lost {
                 background.node.control.layout_store.refilled(partition).await?;

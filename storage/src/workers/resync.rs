@@ -78,7 +78,6 @@ struct State {
     seen: u64,
     /// Blocks without live reference, and when they were queued: they need no second look before their time.
     waiting: BTreeMap<Hash, u64>,
-    /// Until then (monotonic) the bandwidth is used up.
     bandwidth: BandwidthLimiter,
     /// Usual length of a block, for those whose length is unknown.
     usual: u64,
@@ -148,10 +147,7 @@ impl Resync {
         let node = &background.node;
         if !page.damaged.is_empty() {
             let entries = page.damaged.len();
-            tracing::error!(
-                entries,
-                "damaged entries of the queue are dropped; all blocks are looked at instead"
-            );
+            tracing::error!(entries, "dropping corrupt resync queue entries; scanning all blocks instead");
             super::block_scan::start(background).await?;
             node.rows.plane()?.commit.submit(Job::entries(queue::done(page.damaged.iter().cloned()))).await?;
         }
@@ -311,7 +307,8 @@ impl Resync {
                 self.fetch(background, task.block, None, Some(permits), report),
             )
             .await;
-            let done = fetched.unwrap_or_else(|_| Err(WorkerError::Other("fetching takes too long".into())));
+            let done =
+                fetched.unwrap_or_else(|_| Err(WorkerError::Other("timed out fetching the block".into())));
             note(background, report, task, done)
         });
         done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
@@ -329,7 +326,9 @@ impl Resync {
         let node = &background.node;
         let check = |(): &(), envelope: Bytes| match block::open(&envelope, &wanted, MAX_BLOCK_SIZE) {
             Ok(_) => Ok(envelope),
-            Err(error) => Err(RpcError::remote(RemoteCode::Corrupt, format!("a bad copy came: {error}"))),
+            Err(error) => {
+                Err(RpcError::remote(RemoteCode::Corrupt, format!("received a corrupt copy: {error}")))
+            }
         };
         let message = GetBlock { block: wanted };
         let found = fanout::any_other(
@@ -441,7 +440,7 @@ fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
         for holder in bad {
             let told = cluster.call(holder, &ReportBlock { block }, Body::empty(), ASK_DEADLINE).await;
             if let Err(error) = told {
-                tracing::debug!(%block, %error, "a bad copy could not be reported");
+                tracing::debug!(%block, %error, "cannot report a corrupt copy to its node");
             }
         }
     });

@@ -160,7 +160,7 @@ impl Worker for Scrub {
         let now = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
         if round.paused {
-            report.notes(vec!["paused: `repair scrub resume` goes on".into()]);
+            report.notes(vec!["paused: run `hayloft repair scrub resume` to continue".into()]);
             return Ok(Next::After(IDLE));
         }
         let interval = background.settings.scrub_interval.as_millis() as u64;
@@ -186,7 +186,7 @@ impl Worker for Scrub {
             round.all = bytes_on_disks(node).await?.max(round.done);
         }
         report.progress(round.done, round.all);
-        report.notes(vec![format!("bad copies found: {}", round.faults)]);
+        report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
         if let Some(pause) = ahead(&round, now, interval) {
             return Ok(Next::After(pause.min(IDLE)));
         }
@@ -251,9 +251,7 @@ impl Scrub {
         let read = reading(node, move |node| read_on(node, disk, position));
         let Ok(read) = tokio::time::timeout(STEP_PATIENCE, read).await else {
             self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);
-            return Err(WorkerError::Other(format!(
-                "disk {disk} takes too long to be read; it is passed over"
-            )));
+            return Err(WorkerError::Other(format!("disk {disk} timed out on a read and was skipped")));
         };
         let mut found = read?;
         let live = self.count_live(node, disk, position, &found);
@@ -280,14 +278,10 @@ impl Scrub {
     async fn finish(&self, background: &Arc<Background>, round: &Round) -> Result<(), WorkerError> {
         let node = &background.node;
         if !self.0.lock().skipped.is_empty() {
-            tracing::warn!("a scrub ends without some disks, which did not answer");
+            tracing::warn!("the scrub skipped disks that did not respond; check them");
         }
         let now = node.env.wall_millis();
-        tracing::info!(
-            bytes = round.done,
-            bad_copies = round.faults,
-            "all blocks have been read and verified"
-        );
+        tracing::info!(bytes = round.done, bad_copies = round.faults, "scrub finished");
         background.block_work.go_on(node, NAME, round.number, |round| round.finish(now)).await?;
         block_scan::start(background).await
     }
@@ -317,7 +311,7 @@ impl Scrub {
         for block in &found.unnamed {
             // A disk that takes no deletions keeps them.
             if let Err(error) = remove_unnamed(node, *block, disk).await {
-                tracing::debug!(%block, %error, "a file that no index entry names stays for now");
+                tracing::debug!(%block, %error, "cannot remove an unindexed block file yet");
             }
         }
         Ok(faults)

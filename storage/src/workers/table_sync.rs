@@ -223,9 +223,9 @@ async fn slice(
 /// Says what went wrong, where it is worth an operator's attention.
 fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
     if error.is_passing() {
-        tracing::debug!(peer = %peer.short(), %error, "comparison of rows broken off; it is tried again");
+        tracing::debug!(peer = %peer.short(), %error, "table sync was interrupted; retrying");
     } else {
-        tracing::warn!(peer = %peer.short(), %error, "rows could not be compared or taken over; it is tried again");
+        tracing::warn!(peer = %peer.short(), %error, "table sync failed; retrying");
         report.error(node.env.now(), error);
     }
 }

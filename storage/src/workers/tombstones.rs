@@ -154,7 +154,8 @@ impl Tombstones {
         let missed = std::mem::take(&mut state.missed);
         if !missed.is_empty() {
             let who: Vec<String> = missed.keys().map(NodeId::short).collect();
-            report.notes(vec![format!("tombstones are kept: no answer from {}", who.join(", "))]);
+            report
+                .notes(vec![format!("tombstone collection is waiting: no response from {}", who.join(", "))]);
         } else if state.put_off.is_empty() {
             report.notes(Vec::new());
         }

@@ -79,7 +79,7 @@ async fn run(background: Arc<Background>, worker: impl Worker, slot: Arc<Slot>) 
             pause
         });
         if let Err(error) = &done {
-            tracing::warn!(worker = slot.name, %error, "background work failed; it is tried again");
+            tracing::warn!(worker = slot.name, %error, "background work failed; retrying");
         }
         match done {
             // Yield, so that a worker that never waits cannot starve other tasks.

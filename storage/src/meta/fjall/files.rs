@@ -98,6 +98,6 @@ fn let_go(path: &Path, handle: impl Sized) {
         Ok(())
     });
     if let Err(error) = shrunk {
-        tracing::debug!(path = %path.display(), %error, "a file that was compacted goes all at once");
+        tracing::debug!(path = %path.display(), %error, "cannot shrink a compacted file gradually; deleting it in one step");
     }
 }

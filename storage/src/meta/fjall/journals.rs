@@ -58,7 +58,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
         Ok(version) if version == VERSION => {}
         Ok(version) => {
             let shown = version[..version.len().min(16)].escape_ascii();
-            return Err(RepairError::UnknownFormat(format!("its file `version` says \"{shown}\"")));
+            return Err(RepairError::UnknownFormat(format!("its `version` file contains \"{shown}\"")));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             begin_anew(dir)?;
@@ -69,10 +69,10 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
     let mut damage = None;
     let journals = list(dir)?;
     let (Some((first, _)), Some((last, _))) = (journals.first(), journals.last()) else {
-        return Ok(Some("its journals are gone".into()));
+        return Ok(Some("its journals are missing".into()));
     };
     if last - first + 1 != journals.len() as u64 {
-        damage = Some("one of its journals is gone".to_owned());
+        damage = Some("one of its journals is missing".to_owned());
     }
     let mut repairs = Vec::new();
     for (number, path) in &journals {
@@ -97,7 +97,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
         let behind = records_behind_damage(rest)?;
         // All journals but the last were synced to their ends.
         if number != last || !behind.is_empty() || !is_torn(rest, whole) {
-            damage = Some(format!("{} is damaged at byte {whole}", path.display()));
+            damage = Some(format!("{} is corrupt at byte {whole}", path.display()));
         }
         repairs.push((path, whole, behind.concat()));
     }
@@ -116,8 +116,8 @@ fn begin_anew(dir: &Path) -> io::Result<()> {
     }
     if has_data {
         let text = format!(
-            "{} holds data and lacks its file `version`: move it away, then the node starts empty and fetches its rows \
-             from other nodes",
+            "{} contains data but no `version` file: move the directory away, and the node will start empty and fetch its rows from \
+             other nodes",
             dir.display()
         );
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -351,7 +351,7 @@ mod tests {
     fn a_journal_of_another_version_is_left_untouched() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("0.jnl"), "rows in a format of the future").unwrap();
-        assert!(refusal(dir.path()).to_string().contains("lacks its file `version`"));
+        assert!(refusal(dir.path()).to_string().contains("no `version` file"));
         for version in [&b"FJL\x04"[..], b"FJL\x02", b"FJL\x03\x01", b"other", b""] {
             std::fs::write(dir.path().join("version"), version).unwrap();
             assert!(matches!(refusal(dir.path()), MetaError::UnknownEngineFormat { .. }), "{version:?}");
@@ -381,7 +381,7 @@ mod tests {
         assert!(repair(dir.path()).unwrap().is_some());
         database(dir.path());
         std::fs::remove_file(dir.path().join("version")).unwrap();
-        assert!(repair(dir.path()).unwrap_err().to_string().contains("move it away"));
+        assert!(repair(dir.path()).unwrap_err().to_string().contains("move the directory away"));
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("0.jnl"), [0; 1000]).unwrap();
         assert_eq!(repair(dir.path()).unwrap(), None);

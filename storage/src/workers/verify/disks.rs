@@ -96,12 +96,12 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut Found) -> Result<(), Wor
     for file in stray {
         // A put that was given up or cut off by a crash leaves one: the block scan and the scrub free it.
         found.pending("file without index entry");
-        tracing::info!(file, "verification: a block's file that the index does not name");
+        tracing::info!(file, "verification found a block file without an index entry");
     }
     for place in damaged {
         // What a crash tore was never acknowledged; what rotted is found by its index entry.
         found.pending("damaged bytes on disk");
-        tracing::info!(place, "verification: bytes on a disk that are no block");
+        tracing::info!(place, "verification found a corrupt region on a disk");
     }
     Ok(())
 }
