@@ -19,22 +19,24 @@ use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
 use crate::tables;
-use crate::workers::block_scan::BlockScan;
-use crate::workers::check_refs::CheckRefs;
-use crate::workers::compact::Compaction;
-use crate::workers::compact_metadata::MetadataCompaction;
-use crate::workers::drop_versions::DropVersions;
-use crate::workers::forget::{self, PartitionDrop};
-use crate::workers::layout_sync::{self, LayoutSync};
-use crate::workers::promises::Promises;
-use crate::workers::rebalance::Rebalance;
-use crate::workers::recount::Recount;
-use crate::workers::resync::Resync;
-use crate::workers::scrub::Scrub;
-use crate::workers::table_sync::{self, TableSync};
-use crate::workers::tombstones::Tombstones;
-use crate::workers::verify::Verify;
-use crate::workers::{self, Background, Settings, disk_watch, layout_driver, note_marks, timed_snapshot};
+use crate::workers::disks::compaction::Compaction;
+use crate::workers::disks::metadata_compaction::MetadataCompaction;
+use crate::workers::disks::rebalance::Rebalance;
+use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot};
+use crate::workers::gc::check_references::CheckRefs;
+use crate::workers::gc::drop_versions::DropVersions;
+use crate::workers::gc::promises::Promises;
+use crate::workers::gc::tombstones::Tombstones;
+use crate::workers::layout::layout_driver;
+use crate::workers::layout::layout_sync::{self, LayoutSync};
+use crate::workers::layout::partition_drop::{self, PartitionDrop};
+use crate::workers::repair::block_scan::BlockScan;
+use crate::workers::repair::recount::Recount;
+use crate::workers::repair::resync::Resync;
+use crate::workers::repair::scrub::Scrub;
+use crate::workers::repair::table_sync::{self, TableSync};
+use crate::workers::repair::verify::Verify;
+use crate::workers::{self, Background, Settings};
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
@@ -107,7 +109,7 @@ impl Running {
     pub async fn stop(self) {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
-        if let Err(error) = note_marks::move_marks(&self.node, true).await {
+        if let Err(error) = checkpoint::move_marks(&self.node, true).await {
             tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
         }
         let blocks = self.node.blocks.store.clone();
@@ -204,7 +206,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     if parts.sabotage.forget_notes {
         noted.give_up();
     }
-    note_marks::carry_out(&node, noted).await?;
+    checkpoint::carry_out(&node, noted).await?;
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
@@ -213,8 +215,8 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         // Before gossip starts, so that the cluster does not learn of a node that is refused.
         probe_public_addr(&env, pool, addr, meta::format::is_unused(&*node.rows.engine)?).await?;
     }
-    disk_watch::watch(&background);
-    note_marks::watch(&node);
+    disk_monitor::watch(&background);
+    checkpoint::watch(&node);
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
@@ -242,7 +244,7 @@ fn start_workers(background: &Arc<Background>) {
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
     {
-        workers::start(background, timed_snapshot::Timed::new(snapshots, interval));
+        workers::start(background, scheduled_snapshot::Timed::new(snapshots, interval));
     }
 }
 
@@ -258,7 +260,7 @@ fn wake_with_layout(background: &Arc<Background>) {
             if let Some(plane) = node.rows.started_plane() {
                 plane.commit.k2v().hub.end_before(node.control.cluster.layout().epoch);
             }
-            for worker in [table_sync::NAME, layout_sync::NAME, forget::NAME] {
+            for worker in [table_sync::NAME, layout_sync::NAME, partition_drop::NAME] {
                 background.workers.wake(worker);
             }
         }

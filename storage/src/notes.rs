@@ -8,7 +8,7 @@
 //! While a disk receives notes, the engine stores a checkpoint for it, called its *mark*: the position at which replay starts.
 //! - A note on a disk without a checkpoint would never be replayed. The rows of the first such note are therefore synced in the engine,
 //!   together with a checkpoint at that note's position.
-//! - The checkpoints advance every few seconds (`workers/note_marks.rs`). The worker reads where each disk's packed blocks end, waits
+//! - The checkpoints advance every few seconds (`workers/disks/checkpoint.rs`). The worker reads where each disk's packed blocks end, waits
 //!   for all puts that have started by then, and commits those positions. This commit is synced, which makes all earlier commits durable
 //!   too.
 //! - A disk that has received no note since the last advance loses its checkpoint. An idle node therefore writes nothing, and a node
@@ -207,7 +207,7 @@ pub struct Found {
     pub(crate) notes: Vec<Noted>,
     /// The disks whose notes were read successfully.
     pub(crate) read: Vec<DiskId>,
-    /// The checkpoints of missing disks, if the cluster has other storage nodes. See `workers/late_disk.rs`.
+    /// The checkpoints of missing disks, if the cluster has other storage nodes. See `workers/disks/missing_disk.rs`.
     pub(crate) late: Vec<Location>,
 }
 

@@ -2,7 +2,9 @@
 
 use crate::node::Control;
 use crate::space::{disk_free, disk_size};
-use crate::workers::{Background, resync, tombstones};
+use crate::workers::Background;
+use crate::workers::gc::tombstones;
+use crate::workers::repair::resync;
 use hayloft_common::config::StorageConfig;
 use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,

@@ -9,7 +9,8 @@ use hayloft_storage::data_disks::{self, EngineIndex};
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
 use hayloft_storage::meta::{Engine, Space};
 use hayloft_storage::node::{Node, index_entry};
-use hayloft_storage::workers::{compact, scrub};
+use hayloft_storage::workers::disks::compaction;
+use hayloft_storage::workers::repair::scrub;
 use std::sync::Arc;
 
 fn memory(disks: &[MemoryDisk]) -> Vec<DiskConfig> {
@@ -162,7 +163,7 @@ async fn released_blocks_leave_nothing_on_disk() {
         gone
     })
     .await;
-    compact::start(&running[0].background).await.unwrap();
+    compaction::start(&running[0].background).await.unwrap();
     until("space is given back", async || own[0].used() < used / 6).await;
     for hash in kept {
         assert!(has(node, hash).await);

@@ -11,9 +11,9 @@ use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
 use hayloft_storage::node::Node;
-use hayloft_storage::workers::{
-    self, Background, Next, Report, Worker, WorkerError, compact, read_ahead, rebalance, scrub,
-};
+use hayloft_storage::workers::disks::{compaction, rebalance};
+use hayloft_storage::workers::repair::{read_ahead, scrub};
+use hayloft_storage::workers::{self, Background, Next, Report, Worker, WorkerError};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,7 +152,7 @@ async fn upheaval(alone: &mut Alone, live: &mut BTreeMap<u64, Hash>) {
             live.insert(seed, block(seed, len_of(seed)).0);
         }
         tokio::time::sleep(Duration::from_secs(3)).await;
-        let _ = compact::start(&background).await;
+        let _ = compaction::start(&background).await;
     }
 }
 
@@ -184,7 +184,7 @@ async fn crash_at(step: u64, seed: u64) -> bool {
     all_readable(&node, &live).await;
     tokio::time::sleep(Duration::from_mins(3)).await;
     let background = alone.background();
-    compact::start(background).await.unwrap();
+    compaction::start(background).await.unwrap();
     scrub::start(background).await.unwrap();
     tokio::time::sleep(Duration::from_mins(11)).await;
     all_readable(&node, &live).await;

@@ -15,8 +15,8 @@ use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_storage::meta::Space;
 use hayloft_storage::workers::Settings;
-use hayloft_storage::workers::promises;
-use hayloft_storage::workers::pull::Source;
+use hayloft_storage::workers::gc::promises;
+use hayloft_storage::workers::repair::pull::Source;
 use std::sync::Arc;
 use std::time::Duration;
 

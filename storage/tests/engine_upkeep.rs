@@ -6,7 +6,7 @@ use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
 use hayloft_storage::meta::{Batch, Engine, Identity, Space, SpaceStats, View as _};
-use hayloft_storage::workers::compact_metadata::is_worth_it;
+use hayloft_storage::workers::disks::metadata_compaction::is_worth_it;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

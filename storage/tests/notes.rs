@@ -17,7 +17,7 @@ use hayloft_storage::blocks::DiskConfig;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step};
 use hayloft_storage::node::Node;
-use hayloft_storage::workers::note_marks;
+use hayloft_storage::workers::disks::checkpoint;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,7 +147,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
             let mut hashes = Vec::new();
             for n in 0..30 {
                 if n == seed {
-                    note_marks::move_marks(&node, false).await.unwrap();
+                    checkpoint::move_marks(&node, false).await.unwrap();
                 }
                 hashes.push(put(&node, n, 5, len_of(n)).await.0);
                 if n == 20 {

@@ -2,7 +2,7 @@
 //! disks, to find and remove segments with dead bytes, to free what no index entry names.
 //!
 //! The store does not know the index: whoever removes something here must have made sure, under the block's lock, that
-//! no entry names it, and that none is about to (`workers/compact.rs` says how).
+//! no entry names it, and that none is about to (`workers/disks/compaction.rs` says how).
 
 use super::disk_health::Health;
 use super::error::BlockError;

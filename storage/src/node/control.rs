@@ -23,7 +23,7 @@ pub struct Control {
     pub membership: Arc<Membership>,
     pub layout_store: Arc<LayoutStore>,
     /// Where notes begin on disks that were not there at the start. Until they are read this node may lack what it acknowledged
-    /// last, and is a member of nothing: `workers/late_disk.rs`.
+    /// last, and is a member of nothing: `workers/disks/missing_disk.rs`.
     pub late_notes: ArcSwapOption<Vec<Location>>,
     pub sabotage: Sabotage,
 }

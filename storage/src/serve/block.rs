@@ -12,7 +12,7 @@ use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
 use crate::notes::Note;
-use crate::workers::read_ahead;
+use crate::workers::repair::read_ahead;
 use bytes::Bytes;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;

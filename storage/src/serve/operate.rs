@@ -3,7 +3,8 @@
 use super::{Answer, Request, Service, reply};
 use crate::blocks::Location;
 use crate::meta::Space;
-use crate::workers::{Slot, WorkerError, repairs, resync, scrub};
+use crate::workers::repair::{on_demand, resync, scrub};
+use crate::workers::{Slot, WorkerError};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockRefRow, Row as _, TableId};
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -71,7 +72,7 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<LaunchRepair>,
     ) -> Answer {
-        repairs::start(&self.background, request.repair).await.map_err(|e| worker_error(&e))?;
+        on_demand::start(&self.background, request.repair).await.map_err(|e| worker_error(&e))?;
         reply(&())
     }
 

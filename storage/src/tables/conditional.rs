@@ -1,6 +1,6 @@
 //! Conditional writes on this replica: both phases, and what becomes of promises (`promise.rs`).
 //!
-//! A promise is removed when nobody needs it any more (`workers::promises` finds those; the commit queue looks again before it
+//! A promise is removed when nobody needs it any more (`workers::gc::promises` finds those; the commit queue looks again before it
 //! removes one): what is stored of the row must refuse all that the promise refuses.
 
 use super::apply::How;

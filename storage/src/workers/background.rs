@@ -1,12 +1,12 @@
-//! What the workers share, and who asks them for something.
+//! The state that the background workers share with each other and with the request handlers that trigger them.
 
 use super::Settings;
-use super::block_work::BlockWork;
-use super::clock_watch::ClockWatch;
+use super::disks::block_state::BlockWork;
 use super::error::WorkerError;
+use super::gc::clock_monitor::ClockWatch;
 use super::registry::Workers;
-use super::sync_state::SyncState;
-use super::verify::Verification;
+use super::repair::sync_state::SyncState;
+use super::repair::verify::Verification;
 use crate::commit::Job;
 use crate::node::Node;
 use crate::snapshot::Snapshots;

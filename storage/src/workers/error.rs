@@ -1,4 +1,4 @@
-//! Why background work failed.
+//! The error type of background workers.
 
 use crate::blocks::BlockError;
 use crate::commit::CommitError;

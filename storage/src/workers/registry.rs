@@ -1,4 +1,4 @@
-//! The workers of a node by name: what an operator sees of them, and how he steers them.
+//! The registry of a node's workers by name: their status, and the controls to pause, wake and throttle them.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

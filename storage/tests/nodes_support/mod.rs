@@ -28,7 +28,8 @@ use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
 use hayloft_storage::node::{Node, Sabotage};
 use hayloft_storage::tables::compare;
-use hayloft_storage::workers::{Settings, needed};
+use hayloft_storage::workers::Settings;
+use hayloft_storage::workers::repair::missing_blocks;
 use hayloft_storage::{commit, disk, meta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -243,7 +244,7 @@ impl Nodes {
                 let holders: Vec<_> =
                     self.0.iter().filter(|host| layout.holds(host.id(), partition)).collect();
                 let sums: Vec<_> = holders.iter().map(|host| totals(host.node(), partition)).collect();
-                let complete = |host: &&Host| needed::missing(host.node(), partition, None).unwrap();
+                let complete = |host: &&Host| missing_blocks::missing(host.node(), partition, None).unwrap();
                 sums.iter().all(|sum| *sum == sums[0])
                     && holders.iter().all(|host| complete(host).missing.is_empty())
             })
@@ -262,7 +263,8 @@ impl Nodes {
 
     /// Blocks that a node should have and has not.
     pub(crate) fn missing(&self, i: usize) -> usize {
-        let missing = |p: u16| needed::missing(self.node(i), Partition(p), None).unwrap().missing.len();
+        let missing =
+            |p: u16| missing_blocks::missing(self.node(i), Partition(p), None).unwrap().missing.len();
         (0..1 << BITS).map(missing).sum()
     }
 

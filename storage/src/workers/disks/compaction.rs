@@ -1,0 +1,246 @@
+//! The "compaction" worker: reclaims the space of released blocks by copying a segment's live blocks and then deleting its file.
+//!
+//! The steps are ordered so that a crash at any point loses nothing:
+//!
+//! 1. Seal the segment.
+//! 2. Wait for all puts in flight. From then on, no new index entry points into the segment.
+//! 3. Copy each live block durably, and update its index entry by compare-and-set under the block's lock.
+//! 4. Check again that no index entry points into the segment, and delete the file.
+//!
+//! A reader that looked up the old location either has the file open already, or finds it missing and repeats the lookup
+//! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
+
+use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
+use super::scan_batch::Stretch;
+use crate::blocks::{DiskId, Location};
+use crate::meta::Space;
+use crate::node::Node;
+use crate::workers::repair::pull::reading;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::hash::Hash;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "compaction";
+const IDLE: Duration = Duration::from_secs(30);
+/// A segment that could not be compacted is left alone for so long.
+const SKIP_TIME: Duration = Duration::from_mins(10);
+/// Blocks copied at once: they share syncs.
+const PARALLEL: usize = 32;
+/// Bytes read and copied in one go: while nobody uses the node, and while somebody may have to wait for that.
+const STRETCH: u64 = 32 << 20;
+const STRETCH_IN_USE: u64 = 2 << 20;
+/// On a disk that is short of room, segments are compacted from this share of dead bytes on, in percent.
+const TIGHT_PERCENT: u64 = 10;
+/// A segment that is still written to is worth a new one from this many dead bytes on, or if all of it is dead.
+const MIN_DEAD_BYTES: u64 = 1 << 20;
+/// Dead bytes that every segment has: its header.
+const HEADER_BYTES: u64 = 64;
+/// How long a disk may take to say which segment it writes to.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The worker.
+#[derive(Default)]
+pub struct Compaction {
+    /// Segments that could not be compacted, and until when they are left alone.
+    skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
+    /// A step copies one stretch of it. A node that stops in between begins anew.
+    begun: Mutex<Option<Chosen>>,
+}
+
+/// Asks for a round over every segment with dead bytes, however few.
+pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
+    background.ask_for_round(NAME).await
+}
+
+/// A segment to be compacted, and how far that has come.
+struct Chosen {
+    disk: DiskId,
+    segment: u32,
+    /// Where the next stretch begins.
+    offset: u64,
+    /// What was live before it.
+    blocks: Vec<Hash>,
+    /// Whether anything before it could not be read.
+    damaged: bool,
+}
+
+impl Worker for Compaction {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        1
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        if node.rows.plane().is_err() || !node.blocks.store.is_counted() {
+            return Ok(Next::After(IDLE));
+        }
+        let begun = self.begun.lock().take();
+        if let Some(chosen) = begun {
+            return self.go_on(background, chosen, report).await;
+        }
+        let now_ms = node.env.wall_millis();
+        let mut round = background.block_work.round(node, NAME).await?;
+        if round.began_ms.is_none() && round.is_due(now_ms) {
+            round = background
+                .block_work
+                .change_round(node, NAME, |round| {
+                    round.begin(now_ms);
+                    round.clone()
+                })
+                .await?;
+        }
+        let asked = round.began_ms.is_some();
+        let Some(chosen) = self.choose(background, asked).await else {
+            if asked {
+                background.block_work.go_on(node, NAME, round.number, |round| round.finish(now_ms)).await?;
+            }
+            return Ok(Next::After(IDLE));
+        };
+        self.go_on(background, chosen, report).await
+    }
+}
+
+impl Compaction {
+    async fn go_on(
+        &self,
+        background: &Arc<Background>,
+        chosen: Chosen,
+        report: &Report,
+    ) -> Result<Next, WorkerError> {
+        let segment = (chosen.disk, chosen.segment);
+        let rest = compact_stretch(background, chosen, report).await.inspect_err(|_| {
+            // The others are not held up by it.
+            self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
+        })?;
+        *self.begun.lock() = rest;
+        Ok(Next::Again)
+    }
+
+    /// The segment with the largest share of dead bytes, if there is one to be compacted.
+    async fn choose(&self, background: &Arc<Background>, asked: bool) -> Option<Chosen> {
+        let node = &background.node;
+        let now = node.env.now();
+        self.skipped.lock().retain(|_, until| *until > now);
+        let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
+        let mut best: Option<(u64, Chosen)> = None;
+        for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
+            let appending = tokio::time::timeout(PATIENCE, node.blocks.store.appending(disk.disk)).await;
+            let Ok(Ok(appending)) = appending else { continue };
+            let least = if disk.tight { least.min(TIGHT_PERCENT) } else { least };
+            for (segment, usage) in node.blocks.store.segments(disk.disk) {
+                let dead = usage.dead_bytes();
+                let share = dead * 100 / usage.file_bytes.max(1);
+                let all_dead = usage.live_blocks == 0;
+                let open = appending == Some(segment);
+                let worth = match (open, asked) {
+                    (true, false) => dead >= MIN_DEAD_BYTES || (all_dead && dead > HEADER_BYTES),
+                    (true, true) => dead > HEADER_BYTES,
+                    (false, _) => dead > HEADER_BYTES || all_dead,
+                };
+                let skipped = self.skipped.lock().contains_key(&(disk.disk, segment));
+                let better = best.as_ref().is_none_or(|(most, _)| share > *most);
+                if worth && share >= least && !skipped && better {
+                    best = Some((
+                        share,
+                        Chosen { disk: disk.disk, segment, offset: 0, blocks: Vec::new(), damaged: false },
+                    ));
+                }
+            }
+        }
+        best.map(|(_, chosen)| chosen)
+    }
+}
+
+/// Copies the next stretch of a segment, and removes the segment after the last. What is left to do.
+async fn compact_stretch(
+    background: &Arc<Background>,
+    chosen: Chosen,
+    report: &Report,
+) -> Result<Option<Chosen>, WorkerError> {
+    let node = &background.node;
+    let Chosen { disk, segment, offset, mut blocks, damaged } = chosen;
+    if offset == 0 {
+        seal(node, disk, segment).await?;
+    }
+    let bytes = if node.is_in_use() { STRETCH_IN_USE } else { STRETCH };
+    let records = node.blocks.store.scan_segment(disk, segment, offset)?;
+    let stretch = reading(node, move |node| Ok(Stretch::read(node, records, bytes)?)).await?;
+    let damaged = damaged || stretch.damaged;
+    blocks.extend(stretch.live.iter().map(|(block, _)| *block));
+    report.count(0, copy(background, stretch.live).await?);
+    if let Some(offset) = stretch.next {
+        return Ok(Some(Chosen { disk, segment, offset, blocks, damaged }));
+    }
+    if offset > 0 {
+        // A disk that was away between two steps has gone on with its last segment.
+        seal(node, disk, segment).await?;
+    }
+    let is_counted_live =
+        node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
+    if damaged || is_counted_live {
+        // Headers may be unreadable of blocks that the index has here, or zeros that look like a hole.
+        let rest = entries_in_segment(node, disk, segment).await?;
+        blocks.extend(rest.iter().map(|(block, _)| *block));
+        report.count(0, copy(background, rest).await?);
+    }
+    if still_named(node, disk, segment, blocks).await? {
+        return Err(WorkerError::Other(format!(
+            "segment {segment} of disk {disk} still contains live blocks"
+        )));
+    }
+    // The entries that lead away from the file must outlive it, and so must the rows that stand in its notes.
+    let engine = node.rows.engine.clone();
+    reading(node, move |_| Ok(engine.sync()?)).await?;
+    node.blocks.store.remove_segment(disk, segment).await?;
+    report.count(1, 0);
+    tracing::debug!(%disk, segment, "compacted a segment");
+    Ok(None)
+}
+
+/// Afterwards no new index entry names the segment.
+async fn seal(node: &Arc<Node>, disk: DiskId, segment: u32) -> Result<(), WorkerError> {
+    node.blocks.store.seal(disk, segment).await?;
+    wait_for_puts(node).await
+}
+
+/// Moves blocks to the end of their disk's packed blocks; returns the bytes copied.
+async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Result<u64, WorkerError> {
+    let mut moves = stream::iter(live)
+        .map(async |(block, from)| relocate(background, block, &from, from.disk).await)
+        .buffer_unordered(PARALLEL);
+    let mut copied = 0;
+    while let Some(moved) = moves.next().await {
+        if let Moved::Bytes(bytes) = moved? {
+            copied += bytes;
+        }
+    }
+    Ok(copied)
+}
+
+/// Whether the index still names a place in the segment for one of the blocks.
+async fn still_named(
+    node: &Arc<Node>,
+    disk: DiskId,
+    segment: u32,
+    blocks: Vec<Hash>,
+) -> Result<bool, WorkerError> {
+    reading(node, move |node| {
+        for block in blocks {
+            let entry = node.rows.engine.get(Space::BlockIndex, block.as_bytes())?;
+            let location = entry.and_then(|entry| Location::decode(&entry).ok());
+            if location.is_some_and(|location| lies_in(&location, disk, segment)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    })
+    .await
+}

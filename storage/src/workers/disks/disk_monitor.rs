@@ -1,0 +1,52 @@
+//! Checks the data disks every few seconds: updates their health, triggers preallocation, and reopens disks that are back.
+
+use super::missing_disk;
+use crate::data_disks::{self, EngineIndex};
+use crate::rounds::BLOCK_SCAN;
+use crate::workers::Background;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Between looks at the disks.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Does so as long as the node runs.
+pub fn watch(background: &Arc<Background>) {
+    let background = background.clone();
+    let env = background.node.env.clone();
+    env.spawn("disk watch", async move {
+        let node = &background.node;
+        loop {
+            node.rows.metadata_space.refresh(&node.env).await;
+            if let Err(error) = node.blocks.store.refresh().await {
+                tracing::warn!(%error, "cannot check the data disks");
+            }
+            if node.blocks.store.has_gone() {
+                revive(&background).await;
+            }
+            node.blocks.store.make_room();
+            tokio::time::sleep(INTERVAL).await;
+        }
+    });
+}
+
+/// Takes disks back into use that were gone.
+async fn revive(background: &Background) {
+    let (node, engine) = (&background.node, &background.node.rows.engine);
+    let blocks = node.blocks.store.clone();
+    let Ok(returned) = node.env.run_blocking(move || blocks.returned()).await else { return };
+    if let Err(error) = missing_disk::catch_up(background, &returned).await {
+        tracing::error!(%error, "a disk is back but cannot be used yet; retrying");
+        return;
+    }
+    let (blocks, index) = (node.blocks.store.clone(), EngineIndex(engine.clone()));
+    if !matches!(node.env.run_blocking(move || blocks.revive(returned, &index)).await, Ok(true)) {
+        return;
+    }
+    let Ok(stats) = node.blocks.store.stats().await else { return };
+    let engine = engine.clone();
+    if let Ok(Err(error)) = node.env.run_blocking(move || data_disks::keep(&*engine, &stats)).await {
+        tracing::error!(%error, "cannot record the paths of the data disks");
+    }
+    background.workers.wake(BLOCK_SCAN);
+}

@@ -1,0 +1,88 @@
+//! The "metadata compaction" worker: reclaims the space of removed rows and overwritten values.
+//!
+//! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and
+//! reclaims only part of the overwritten data. This worker therefore fully compacts a keyspace that has much of either, once no more
+//! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces.
+
+use crate::meta::{MetaError, SpaceStats};
+use crate::node::Node;
+use crate::workers::gc::tombstones;
+use crate::workers::layout::partition_drop;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_proto::error::{RemoteCode, RpcError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub const NAME: &str = "metadata compaction";
+
+/// Removals that make a compaction worth while, and which share of all entries.
+const REMOVALS: u64 = 10_000;
+const OF_ENTRIES: u64 = 4;
+/// The same for the bytes of data that may have been overwritten.
+const DEAD_BYTES: u64 = 64 << 20;
+const OF_BYTES: u64 = 10;
+/// Between looks.
+const LOOK: Duration = Duration::from_secs(15);
+
+/// The worker.
+pub struct MetadataCompaction;
+
+/// Asks for a compaction now.
+pub fn start(background: &Arc<Background>) {
+    background.compaction_asked.store(true, Ordering::Relaxed);
+    background.workers.wake(NAME);
+}
+
+impl Worker for MetadataCompaction {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let engine = node.rows.engine.clone();
+        blocking(node, move || engine.tidy()).await?;
+        let waiting =
+            |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
+        let is_removing = waiting(tombstones::NAME) + waiting(partition_drop::NAME) > 0;
+        let is_asked = background.compaction_asked.swap(false, Ordering::Relaxed);
+        let spaces = node.rows.engine.stats().spaces;
+        for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
+            // All of it is written anew before the old files go.
+            if !node.rows.metadata_space.has_room(stats.bytes) {
+                let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
+                if !is_asked && !is_worth_it(&known, is_removing) {
+                    // It may just have grown: nothing to tell the operator.
+                    continue;
+                }
+                let error = format!(
+                    "metadata_dir has too little free space to compact `{}`, which may need {} bytes; free some space",
+                    stats.space.name(),
+                    stats.bytes
+                );
+                return Err(WorkerError::Other(error));
+            }
+            let engine = node.rows.engine.clone();
+            blocking(node, move || engine.compact(stats.space)).await?;
+            report.count(1, stats.bytes);
+        }
+        Ok(Next::After(LOOK))
+    }
+}
+
+/// Whether a keyspace is to be compacted. `is_removing`: more rows are about to be removed.
+pub fn is_worth_it(stats: &SpaceStats, is_removing: bool) -> bool {
+    let removals = stats.removals >= REMOVALS && stats.removals * OF_ENTRIES >= stats.entries;
+    let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * OF_BYTES >= stats.bytes;
+    (removals && !is_removing) || dead
+}
+
+async fn blocking(
+    node: &Arc<Node>,
+    work: impl FnOnce() -> Result<(), MetaError> + Send + 'static,
+) -> Result<(), WorkerError> {
+    let done = node.env.run_blocking(work).await;
+    done.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))??;
+    Ok(())
+}

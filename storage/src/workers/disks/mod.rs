@@ -1,0 +1,21 @@
+//! Maintenance of this node's own disks.
+//!
+//! - Health and recovery: [`disk_monitor`] checks the data disks and triggers preallocation. [`checkpoint`] advances and replays the
+//!   write-ahead records, and [`missing_disk`] handles a start at which they are unavailable.
+//! - Space: [`compaction`] rewrites segments with dead blocks, [`metadata_compaction`] compacts the metadata engine, and [`rebalance`]
+//!   moves blocks between disks.
+//! - Backup: [`scheduled_snapshot`] takes periodic snapshots of the metadata.
+//!
+//! Three modules are shared with [`super::repair`]: `block_copies` stores, moves and removes a block under its lock, `block_state`
+//! tracks rounds and errors, and `scan_batch` reads segments sequentially.
+
+pub(super) mod block_copies;
+pub(super) mod block_state;
+pub mod checkpoint;
+pub mod compaction;
+pub mod disk_monitor;
+pub mod metadata_compaction;
+pub mod missing_disk;
+pub mod rebalance;
+pub(super) mod scan_batch;
+pub mod scheduled_snapshot;

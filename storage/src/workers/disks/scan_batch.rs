@@ -1,0 +1,56 @@
+//! Reads a segment sequentially, one batch at a time. The batch is then in the page cache, so its blocks can be copied or sent without
+//! a seek.
+
+use crate::blocks::format::record_size;
+use crate::blocks::{Location, Place, Scan, ScanItem};
+use crate::meta::{MetaError, Space};
+use crate::node::Node;
+use hayloft_common::hash::Hash;
+
+/// Blocks of one stretch at most.
+const MAX_BLOCKS: usize = 1024;
+
+/// What was found in a stretch.
+#[derive(Default)]
+pub(crate) struct Stretch {
+    /// The records that the index names.
+    pub(crate) live: Vec<(Hash, Location)>,
+    /// All records, dead ones too.
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    /// Whether anything could not be read.
+    pub(crate) damaged: bool,
+    /// Where the next one begins; `None` at the end of the segment.
+    pub(crate) next: Option<u64>,
+}
+
+impl Stretch {
+    /// Reads about `bytes` of the records. Blocks its thread.
+    pub(crate) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
+        let mut stretch = Self::default();
+        for item in records {
+            let (hash, location) = match item {
+                ScanItem::Block { hash, location } => (hash, location),
+                ScanItem::Damaged { bytes, .. } => {
+                    stretch.damaged = true;
+                    stretch.bytes += bytes;
+                    continue;
+                }
+            };
+            stretch.records += 1;
+            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
+            if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
+                stretch.live.push((hash, location));
+            }
+            let size = record_size(location.len as usize);
+            stretch.bytes += size;
+            if let Place::Packed { offset, .. } = location.place
+                && (stretch.bytes >= bytes || stretch.live.len() >= MAX_BLOCKS)
+            {
+                stretch.next = Some(u64::from(offset) + size);
+                break;
+            }
+        }
+        Ok(stretch)
+    }
+}

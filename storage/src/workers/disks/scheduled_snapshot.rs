@@ -1,0 +1,66 @@
+//! The "metadata snapshot" worker: takes snapshots of the metadata at the configured interval.
+
+use crate::snapshot::{SnapshotError, Snapshots};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Between two looks whether a snapshot is due.
+const LOOK: Duration = Duration::from_mins(1);
+
+/// Takes a snapshot whenever the last one is older than `snapshot_interval`.
+pub struct Timed {
+    pub snapshots: Arc<Snapshots>,
+    pub interval: Duration,
+    /// When this process took its last one, by its monotonic clock.
+    taken: Mutex<Option<Duration>>,
+}
+
+impl Timed {
+    pub fn new(snapshots: Arc<Snapshots>, interval: Duration) -> Self {
+        Self { snapshots, interval, taken: Mutex::default() }
+    }
+
+    fn is_due(&self, uptime: Duration, now_ms: u64, last_ms: Option<u64>) -> bool {
+        if let Some(taken) = *self.taken.lock() {
+            return uptime.saturating_sub(taken) >= self.interval;
+        }
+        // A date ahead of the clock says nothing: one of the two was wrong.
+        last_ms.is_none_or(|last| last > now_ms || now_ms - last >= self.interval.as_millis() as u64)
+    }
+}
+
+impl Worker for Timed {
+    fn name(&self) -> &'static str {
+        "metadata snapshot"
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let failed = |e: SnapshotError| WorkerError::Other(e.to_string());
+        let last = self.snapshots.complete().map_err(failed)?.last().map(|(date, _)| *date);
+        if !self.is_due(node.env.now(), node.env.wall_millis(), last) {
+            return Ok(Next::After(LOOK));
+        }
+        let taken = self.snapshots.take(&node.env, &node.rows.engine).await.map_err(failed)?;
+        *self.taken.lock() = Some(node.env.now());
+        report.count(1, taken.bytes);
+        report.notes(vec![format!("last: {} ({} entries)", taken.path, taken.entries)]);
+        Ok(Next::After(LOOK))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_ahead_costs_one_snapshot_at_most() {
+        let timed = Timed::new(Snapshots::new("snapshots".into(), "key".into()), Duration::from_hours(1));
+        assert!(timed.is_due(Duration::ZERO, 5, Some(9)));
+        *timed.taken.lock() = Some(Duration::ZERO);
+        assert!(!timed.is_due(Duration::from_mins(59), 5, Some(9)));
+        assert!(timed.is_due(Duration::from_hours(1), 5, Some(9)));
+    }
+}

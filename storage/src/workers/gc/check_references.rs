@@ -1,0 +1,239 @@
+//! The "check references" worker: garbage collects the block references of versions that were never committed.
+//!
+//! Each arrival or renewal of a live reference schedules, or reschedules, a check. Most checks find a committed version and do nothing.
+//! A reference is dropped only if both of these hold:
+//!
+//! - It has not been renewed for `uncommitted_age`: neither on this node, whose clock must not have jumped in that time, nor on a read
+//!   quorum of its replicas, by their clocks. A writer needs a write quorum to confirm each renewal, and abandons its version long
+//!   before that age if it gets none. No writer can therefore still commit the version.
+//! - Every replica of the row that would refer to the version has replied that it does not have that version.
+//!
+//! If another node saw a later renewal, the check is rescheduled with that node's timestamp. Using the current time would look like a
+//! renewal to the other node, and the two would postpone each other forever. The safety argument is in `common/docs/garbage.md`,
+//! "References of uncommitted versions".
+
+use super::drop_versions::note;
+use super::queue_reader::{Most, QueueReader, Turn};
+use super::references::{drop_manifests, drop_references, finish};
+use super::version_liveness::{Commit, Subject, committed, no_quorum};
+use crate::commit::Job;
+use crate::node::Node;
+use crate::tables::queue::{Entry, Kind, Work};
+use crate::workers::repair::pull;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_proto::fanout;
+use hayloft_proto::message::sync::{MAX_REFERENCES, ReadRenewals};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+pub const NAME: &str = "check references";
+
+/// References looked at in one step.
+const STEP: Most = Most { entries: 4096, bytes: 1 << 20 };
+/// Questions under way at once.
+const PARALLEL: usize = 16;
+
+/// See the module's head.
+pub struct CheckRefs(Mutex<QueueReader>);
+
+impl Default for CheckRefs {
+    fn default() -> Self {
+        Self(Mutex::new(QueueReader::new(Kind::CheckRef)))
+    }
+}
+
+impl Worker for CheckRefs {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        2
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let age = background.settings.uncommitted_age;
+        let turn = Turn { delay: age, each: background.settings.takeover_delay };
+        if node.control.cluster.layout().is_empty() {
+            return Ok(Next::After(turn.look()));
+        }
+        // Also while no date is old enough to be trusted: dates in the future are set right at once, not an age later.
+        let mut reader = self.0.lock().await;
+        let ripe = reader.next(node, report, turn, STEP, |_| true).await?;
+        if background.clock_watch.even_for(&node.env) >= age {
+            check(background, report, ripe.entries).await?;
+        }
+        Ok(if ripe.is_last { Next::After(turn.look()) } else { Next::Again })
+    }
+}
+
+/// A reference that is there, and its place in the queue.
+struct Reference {
+    key: Bytes,
+    entry: Entry,
+    block: Hash,
+    subject: Subject,
+}
+
+async fn check(
+    background: &Arc<Background>,
+    report: &Report,
+    entries: Vec<(Bytes, Entry)>,
+) -> Result<(), WorkerError> {
+    let node = &background.node;
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let (live, mut finished) = stored(node, entries).await?;
+    let subjects: Vec<Subject> =
+        live.iter().map(|reference| reference.subject.clone()).collect::<BTreeSet<_>>().into_iter().collect();
+    let (commits, failed) = committed(node, &subjects).await?;
+    note(node, report, failed);
+    let commits: BTreeMap<Subject, Commit> = subjects.into_iter().zip(commits).collect();
+    let mut abandoned = Vec::new();
+    for reference in live {
+        match commits.get(&reference.subject) {
+            Some(Commit::Committed) => finished.push((reference.key, reference.entry)),
+            Some(Commit::Abandoned) => abandoned.push(reference),
+            // To be asked again: soon all answer, or their rows are equal.
+            Some(Commit::Unsettled | Commit::Unknown) | None => {}
+        }
+    }
+    let renewed = renewed(background, report, &mut abandoned).await?;
+    if !renewed.is_empty() {
+        let now_ms = node.env.wall_millis();
+        let date =
+            |(reference, age): (Reference, u64)| (reference.key, reference.entry, now_ms.saturating_sub(age));
+        let later = renewed.into_iter().map(date).collect();
+        node.rows.plane()?.commit.submit(Job::redate(later)).await?;
+    }
+    finished.extend(drop_abandoned(node, report, abandoned).await?);
+    report.count(finished.len() as u64, 0);
+    finish(node, finished).await
+}
+
+/// The references that are live here, and the entries of those that are not.
+async fn stored(
+    node: &Arc<Node>,
+    entries: Vec<(Bytes, Entry)>,
+) -> Result<(Vec<Reference>, Vec<(Bytes, Entry)>), WorkerError> {
+    let tables = node.rows.plane()?.tables;
+    pull::reading(node, move |node| {
+        let view = node.rows.engine.snapshot();
+        let (mut live, mut gone) = (Vec::new(), Vec::new());
+        for (key, entry) in entries {
+            let Work::CheckRef { block, version } = &entry.work else { continue };
+            let row = tables.row::<BlockRefRow>(&*view, block.as_bytes(), version.as_bytes())?;
+            match row.filter(|row| !row.deleted) {
+                Some(row) => {
+                    let subject = Subject { version: row.version, owner: row.owner };
+                    live.push(Reference { key, block: row.block, subject, entry });
+                }
+                None => gone.push((key, entry)),
+            }
+        }
+        Ok((live, gone))
+    })
+    .await
+}
+
+/// Takes out of `abandoned` the references of versions of which one was renewed of late on another node, with the
+/// milliseconds since; those of which too few nodes say anything are dropped from the list, to be looked at again.
+async fn renewed(
+    background: &Arc<Background>,
+    report: &Report,
+    abandoned: &mut Vec<Reference>,
+) -> Result<Vec<(Reference, u64)>, WorkerError> {
+    let node = &background.node;
+    let tables = node.rows.plane()?.tables;
+    let mut groups: BTreeMap<u16, Vec<(Hash, VersionId)>> = BTreeMap::new();
+    for reference in &*abandoned {
+        let partition = tables.partition(reference.block.as_bytes());
+        groups.entry(partition).or_default().push((reference.block, reference.subject.version));
+    }
+    let mut calls = Vec::new();
+    for group in groups.into_values() {
+        for references in group.chunks(MAX_REFERENCES).map(<[_]>::to_vec) {
+            calls.push(async move {
+                let place = references.first().map(|(block, _)| place_of_block(block));
+                let ask = ReadRenewals { references: references.clone() };
+                let replies = match place {
+                    Some(place) => fanout::read(&node.control.cluster, place, ask).await.map_err(no_quorum),
+                    None => Ok(Vec::new()),
+                };
+                (references, replies)
+            });
+        }
+    }
+    let answers: Vec<_> = stream::iter(calls).buffer_unordered(PARALLEL).collect().await;
+    let least = background.settings.uncommitted_age.as_millis();
+    let (mut young, mut unknown) = (BTreeMap::<VersionId, u64>::new(), BTreeSet::new());
+    for (references, replies) in answers {
+        match replies {
+            Ok(replies) => {
+                for (index, (_, version)) in references.iter().enumerate() {
+                    let ages = replies.iter().filter_map(|(_, reply)| *reply.ages_ms.get(index)?);
+                    if let Some(age) = ages.min().filter(|age| u128::from(*age) < least) {
+                        young.entry(*version).and_modify(|known| *known = age.min(*known)).or_insert(age);
+                    }
+                }
+            }
+            Err(error) => {
+                unknown.extend(references.into_iter().map(|(_, version)| version));
+                note(node, report, Some(error));
+            }
+        }
+    }
+    let mut renewed = Vec::new();
+    for reference in std::mem::take(abandoned) {
+        let version = &reference.subject.version;
+        match young.get(version) {
+            Some(age) => renewed.push((reference, *age)),
+            None if unknown.contains(version) => {}
+            None => abandoned.push(reference),
+        }
+    }
+    Ok(renewed)
+}
+
+/// Drops the references of versions that nobody will commit, and their manifest rows. Returns what is finished.
+async fn drop_abandoned(
+    node: &Arc<Node>,
+    report: &Report,
+    abandoned: Vec<Reference>,
+) -> Result<Vec<(Bytes, Entry)>, WorkerError> {
+    let mut versions: BTreeMap<Subject, Vec<Reference>> = BTreeMap::new();
+    for reference in abandoned {
+        versions.entry(reference.subject.clone()).or_default().push(reference);
+    }
+    let dropped: Vec<(Subject, Vec<Hash>)> = versions
+        .iter()
+        .map(|(subject, references)| (subject.clone(), references.iter().map(|r| r.block).collect()))
+        .collect();
+    let (done, failed) = drop_references(node, &dropped).await?;
+    note(node, report, failed);
+    let mut finished = Vec::new();
+    for ((subject, references), done) in versions.into_iter().zip(done) {
+        if !done {
+            continue;
+        }
+        match drop_manifests(node, &subject).await {
+            Ok(_) => {
+                tracing::info!(
+                    version = %subject.version, blocks = references.len(),
+                    "dropped references of a version that was never committed"
+                );
+                finished.extend(references.into_iter().map(|r| (r.key, r.entry)));
+            }
+            Err(error) => note(node, report, Some(error)),
+        }
+    }
+    Ok(finished)
+}

@@ -1,0 +1,107 @@
+//! Decides whether a retained version in a versioned bucket is permanently deleted.
+//!
+//! A tombstone of the version's row is no proof: the deletion that wrote it may have failed and reached only this node, while other
+//! nodes continue to update the version. Every change to a key's retained versions is a conditional write of the object's row
+//! (`common/docs/versions.md`). This module therefore uses such a write both to read the state and to fence it: afterwards, no
+//! operation that began earlier can restore the version.
+
+use super::version_liveness::{Fate, Subject, read_and_write_back, superseded};
+use crate::node::Node;
+use crate::workers::WorkerError;
+use futures::stream::{self, StreamExt as _};
+use hayloft_common::cas::{Governed, Wanted};
+use hayloft_common::codec;
+use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, Row as _, TableId};
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::cas::{Found, Operation};
+use hayloft_proto::message::table::{ReadRow, RowBytes};
+use std::sync::Arc;
+
+/// Questions under way at once.
+const PARALLEL: usize = 16;
+
+fn other(error: impl std::fmt::Display) -> WorkerError {
+    WorkerError::Other(error.to_string())
+}
+
+/// For versions that this node saw replaced or deleted: one fate each, in order, and the last error.
+pub(super) async fn fates(
+    node: &Arc<Node>,
+    subjects: &[Subject],
+) -> Result<(Vec<Fate>, Option<WorkerError>), WorkerError> {
+    let plain: Vec<Subject> = subjects.iter().filter(|s| kept_key(s).is_none()).cloned().collect();
+    let (plain, mut failed) = superseded(node, &plain).await?;
+    let kept = subjects.iter().filter_map(|subject| Some((subject, kept_key(subject)?)));
+    let kept = kept.map(|(subject, key)| fate(node, subject, key)).collect::<Vec<_>>();
+    let kept: Vec<_> = stream::iter(kept).buffered(PARALLEL).collect().await;
+    let (mut plain, mut kept) = (plain.into_iter(), kept.into_iter());
+    let mut next = |subject: &Subject| match kept_key(subject) {
+        None => plain.next().unwrap_or(Fate::Unknown),
+        Some(_) => kept.next().unwrap_or(Ok(Fate::Unknown)).unwrap_or_else(|error| {
+            failed = Some(error);
+            Fate::Unknown
+        }),
+    };
+    Ok((subjects.iter().map(&mut next).collect(), failed))
+}
+
+/// The key of the object of which it is a kept version.
+fn kept_key(subject: &Subject) -> Option<&str> {
+    match &subject.owner {
+        BlockOwner::Object { key, .. } if subject.version.slot().is_some() => Some(key),
+        _ => None,
+    }
+}
+
+async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, WorkerError> {
+    let (partition_key, (_, sort_key)) = (subject.owner.partition_key(), subject.owner.row(subject.version));
+    let head = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
+    let clock = HybridClock::new(node.env.clone());
+    let mut operation = Operation::new(&node.control.cluster, &clock, head.clone(), Wanted::Anything, None);
+    let mut found = operation.prepare().await.map_err(other)?;
+    loop {
+        if found != Found::Row {
+            return Err(other(
+                "cannot garbage collect a version yet: its object is being written concurrently",
+            ));
+        }
+        let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
+        let kept: Option<ObjectRow> = kept.map(|row| codec::decode(&row)).transpose().map_err(other)?;
+        let current = match operation.row() {
+            Some(Governed::Object(row)) => Some(row.clone()),
+            _ => None,
+        };
+        let brought = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
+        let id = |row: &ObjectRow| row.live().map(|version| version.id);
+        let is_wanted = brought.as_ref().or(kept.as_ref()).and_then(id) == Some(subject.version);
+        let fate = if is_wanted { Fate::Wanted } else { Fate::Gone };
+        let Some(kept) = kept else {
+            // Every node had its tombstone.
+            operation.fail().await.map_err(other)?;
+            return Ok(fate);
+        };
+        let is_settled = match (&brought, &current) {
+            (Some(row), _) => row.stamp == kept.stamp,
+            // What ended it is the newest write of the object.
+            (None, Some(row)) => is_wanted || row.stamp == kept.stamp,
+            (None, None) => is_wanted,
+        };
+        found = if is_settled {
+            match operation.fail().await.map_err(other)? {
+                Found::Over(_) => return Ok(fate),
+                Found::Row => Found::Row,
+            }
+        } else {
+            let stamp = operation.stamp();
+            let state = current.map_or(ObjectState::Tombstone, |row| row.state);
+            let row = ObjectRow::current(kept.bucket, kept.shard, kept.key.clone(), stamp, state);
+            let along = brought.is_none().then_some(ObjectRow { stamp, ..kept });
+            let bytes = |row: &ObjectRow| RowBytes { table: TableId::Object, bytes: codec::encode(row) };
+            let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
+            match operation.write(rows).await.map_err(other)? {
+                Found::Over(_) => return Ok(fate),
+                Found::Row => Found::Row,
+            }
+        };
+    }
+}

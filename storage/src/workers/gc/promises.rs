@@ -1,0 +1,212 @@
+//! The "promises" worker: garbage collects the Paxos promises of conditional writes. This module also copies promises to a new replica.
+//!
+//! The stored state determines whether a promise can be removed safely (`tables::promise`); this worker only adds a delay. A proposer
+//! that retries needs the entry to learn the outcome of its earlier attempts, which end within minutes. An entry is therefore kept
+//! until it has been seen unchanged twice, `promise_keep` apart on the monotonic clock. If a promise is higher than its row, because
+//! its proposer disappeared, the worker settles it by rewriting the row above the promise on a quorum.
+
+use crate::commit::Job;
+use crate::meta::KeyRange;
+use crate::node::Node;
+use crate::tables::{conditional, promise};
+use crate::workers::repair::pull::{self, Source};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::Partition;
+use hayloft_common::map::HashSet;
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::cas;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::cas::ReadPromises;
+use hayloft_proto::message::table::ReadRow;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "promises";
+
+/// Partitions asked for at the same time.
+const PARALLEL: usize = 4;
+/// Entries looked at in one step.
+const PAGE: usize = 500;
+/// Entries remembered from one pass to the next, 8 bytes each; further ones are kept for longer.
+const MAX_SEEN: usize = 1 << 20;
+
+/// Takes over what a peer has promised for some partitions. Those of which it has no complete copy are returned.
+pub async fn pull_some(
+    node: &Arc<Node>,
+    source: Source,
+    partitions: &[Partition],
+) -> Result<BTreeSet<Partition>, WorkerError> {
+    let one = |partition: Partition| async move { (partition, pull(node, source, partition).await) };
+    let pulls: Vec<_> = partitions.iter().copied().map(one).collect();
+    // Collected first: the order in which they end does not matter then.
+    let mut done: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
+    done.sort_unstable_by_key(|(partition, _)| *partition);
+    let mut refused = BTreeSet::new();
+    for (partition, pulled) in done {
+        match pulled {
+            Ok(_) => {}
+            Err(WorkerError::Rpc(RpcError::Remote { code: RemoteCode::NotReady, .. })) => {
+                refused.insert(partition);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(refused)
+}
+
+/// Takes over what a peer has promised for a partition, at the epoch at which its rows are pulled; how many entries. Whoever
+/// completes a copy does it *before* the rows: what the peer forgets in between, its rows say. From then on this node
+/// keeps those promises too, so that a quorum which counts on it does.
+pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Result<u64, WorkerError> {
+    let prefix = partition.0.to_be_bytes();
+    let (mut from, mut count) = (Vec::new(), 0);
+    loop {
+        let request = ReadPromises { partition, from };
+        let reply = match pull::ask(node, source, &request).await {
+            // An older release: it has promised nothing.
+            Err(WorkerError::Rpc(RpcError::Remote { code: RemoteCode::Unsupported, .. })) => {
+                return Ok(count);
+            }
+            reply => reply?,
+        };
+        let next = reply.next.map(serde_bytes::ByteBuf::into_vec);
+        let entries: Vec<(Bytes, Bytes)> =
+            reply.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into())).collect();
+        let forward = next.as_ref().is_none_or(|next| *next > request.from);
+        if !forward || entries.iter().any(|(key, _)| !key.starts_with(&prefix)) {
+            return Err(RpcError::bad_request("a peer returned promises of another partition").into());
+        }
+        count += entries.len() as u64;
+        if !entries.is_empty() {
+            node.rows.metadata_space.check()?;
+            node.rows.plane()?.commit.submit(Job::adopt_promises(entries).at_epoch(source.epoch)).await?;
+        }
+        match next {
+            Some(next) => from = next,
+            None => return Ok(count),
+        }
+    }
+}
+
+/// The worker that forgets.
+pub struct Promises {
+    clock: HybridClock,
+    pass: Mutex<Pass>,
+}
+
+#[derive(Default)]
+struct Pass {
+    began: Option<Duration>,
+    from: Option<Bytes>,
+    /// Hashes of the entries of this pass, and of the one before.
+    seen: HashSet<u64>,
+    before: HashSet<u64>,
+}
+
+impl Promises {
+    pub fn new(env: &Env) -> Self {
+        Self { clock: HybridClock::new(env.clone()), pass: Mutex::default() }
+    }
+
+    /// Entries that were there in the pass before already, and whether this pass is over.
+    fn sort(&self, page: Vec<(Bytes, Bytes)>, next: Option<Bytes>) -> (Vec<(Bytes, Bytes)>, bool) {
+        let mut pass = self.pass.lock();
+        let mut old = Vec::new();
+        for (key, value) in page {
+            let hash = Hash::of(&[&key[..], &value[..]].concat());
+            let hash = u64::from_le_bytes(hash.0.first_chunk().copied().unwrap_or_default());
+            if pass.before.contains(&hash) {
+                old.push((key, value));
+            }
+            if pass.seen.len() < MAX_SEEN {
+                pass.seen.insert(hash);
+            }
+        }
+        let is_over = next.is_none();
+        pass.from = next;
+        (old, is_over)
+    }
+}
+
+impl Worker for Promises {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        2
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let keep = background.settings.promise_keep;
+        if node.control.cluster.layout().is_empty() {
+            return Ok(Next::After(keep));
+        }
+        let now = node.env.now();
+        let range = {
+            let mut pass = self.pass.lock();
+            if pass.from.is_none() {
+                let left = pass.began.map_or(Duration::ZERO, |began| (began + keep).saturating_sub(now));
+                if !left.is_zero() {
+                    return Ok(Next::After(left));
+                }
+                pass.began = Some(now);
+                pass.before = std::mem::take(&mut pass.seen);
+            }
+            let mut range = KeyRange::all();
+            range.from = pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default();
+            range
+        };
+        let page = node.blocking(move |node| {
+            promise::entries(&*node.rows.engine.snapshot(), &range, PAGE).map_err(RpcError::from)
+        });
+        let (entries, next) = page.await?;
+        let (old, is_over) = self.sort(entries, next);
+        if !old.is_empty() {
+            let done = node.rows.plane()?.commit.submit(Job::forget_promises(old.clone())).await?.done;
+            report.count(done.iter().filter(|done| **done).count() as u64, 0);
+            let kept = old.into_iter().zip(done).filter(|(_, done)| !done).map(|(entry, _)| entry).collect();
+            self.settle(node, report, kept).await?;
+        }
+        Ok(if is_over { Next::After(keep) } else { Next::Again })
+    }
+}
+
+impl Promises {
+    /// Has rows written anew above promises that nobody came back to.
+    async fn settle(
+        &self,
+        node: &Arc<Node>,
+        report: &Report,
+        kept: Vec<(Bytes, Bytes)>,
+    ) -> Result<(), WorkerError> {
+        let tables = node.rows.plane()?.tables;
+        let rows: Vec<ReadRow> = node
+            .blocking(move |node| {
+                let view = node.rows.engine.snapshot();
+                let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, &*view, key, value);
+                let rows: Result<Vec<_>, _> = kept.iter().map(row).collect();
+                Ok(rows?.into_iter().flatten().collect())
+            })
+            .await?;
+        for row in rows {
+            let partition = node.control.cluster.layout().partition_of_key(&row.partition_key);
+            if !node.control.is_member(partition) {
+                continue;
+            }
+            if let Err(error) = cas::rewrite(&node.control.cluster, &self.clock, row).await {
+                // It stays as it is, and is tried again in the next pass.
+                tracing::debug!(%error, "cannot settle a promise yet");
+                report.error(node.env.now(), &error);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! `hayloft repair refs`: queues every live block reference for a check, as if it had just arrived. This finds references of
+//! uncommitted versions even if their queue entries were lost. Existing entries keep their timestamps.
+//!
+//! Uploads in progress are safe: their references are checked only after `uncommitted_age`, and are renewed in the meantime.
+
+use crate::commit::Job;
+use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::node::Node;
+use crate::tables::key;
+use crate::tables::queue::{self, Work};
+use crate::tables::stored::Stored;
+use crate::workers::WorkerError;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::schema::TableId;
+use std::sync::Arc;
+
+/// References looked at in one go.
+const PAGE: usize = 1024;
+
+/// Queues all of them; how many were not queued before.
+pub async fn run(node: &Arc<Node>) -> Result<u64, WorkerError> {
+    let (mut from, mut queued) = (Some(Vec::new()), 0);
+    while let Some(start) = from {
+        let page = node.blocking(move |node| {
+            let view = node.rows.engine.snapshot();
+            let (mut work, mut next, mut seen) = (Vec::new(), None, 0);
+            let range = KeyRange { from: start, to: None };
+            view.scan(
+                Space::Table(TableId::BlockRef),
+                &range,
+                Direction::Forward,
+                &mut |stored_key, value| {
+                    if seen >= PAGE {
+                        next = Some(stored_key.to_vec());
+                        return Step::Stop;
+                    }
+                    seen += 1;
+                    let live = Stored::parse(TableId::BlockRef, stored_key, value).is_ok_and(|row| row.live);
+                    if let (true, Some((block, version))) = (live, key::split(stored_key))
+                        && let (Ok(block), Ok(version)) = (block.try_into(), version.try_into())
+                    {
+                        let partition = u16::from_be_bytes([stored_key[0], stored_key[1]]);
+                        work.push((
+                            partition,
+                            Work::CheckRef { block: Hash(block), version: VersionId(version) },
+                        ));
+                    }
+                    Step::Next
+                },
+            )?;
+            let mut missing = Vec::with_capacity(work.len());
+            for (partition, work) in work {
+                let entry = view.get(Space::Queue, &work.key(partition))?;
+                if entry.is_none() {
+                    missing.push((partition, work));
+                }
+            }
+            Ok((missing, next))
+        });
+        let (missing, next) = page.await?;
+        queued += missing.len() as u64;
+        if !missing.is_empty() {
+            let job = Job::entries(queue::entries(missing, node.env.wall_millis()));
+            node.rows.plane()?.commit.submit(job).await?;
+        }
+        from = next;
+    }
+    tracing::info!(queued, "queued all block references for checking");
+    Ok(queued)
+}
+
+/// The same, in the background.
+pub fn start(node: &Arc<Node>) {
+    let this = node.clone();
+    node.env.spawn("reference scan", async move {
+        if let Err(error) = run(&this).await {
+            tracing::error!(%error, "cannot queue the block references for checking; run `hayloft repair refs` again");
+        }
+    });
+}

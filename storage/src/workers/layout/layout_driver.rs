@@ -1,0 +1,161 @@
+//! The "layout" worker: advances a layout change to its next phase when the current one is complete, and starts queued layout changes
+//! (`common/docs/layout-phases.md`).
+//!
+//! Every storage node runs it. The reachable node with the lowest ID acts immediately and the others after increasing delays, so
+//! another takes over if one stops midway. Concurrent drivers are safe because each epoch is decided by consensus. Whether the data is
+//! complete is decided by [`may_advance`], from the progress that all nodes report.
+//!
+//! The worker also publishes this node's progress, and makes the node distrust its metadata if that was rolled back
+//! ([`Membership::newer_incarnation`](hayloft_proto::membership::Membership::newer_incarnation)). It sleeps while nothing changes.
+
+use crate::node::Node;
+use crate::workers::disks::missing_disk;
+use crate::workers::worker::start as start_worker;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::layout::{ActiveLayout, WaitReason, may_advance, waits_for};
+use hayloft_proto::agree::{AgreeError, Agreement};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "layout";
+
+/// What each node waits longer than the one before it in order of id.
+const RANK_DELAY: Duration = Duration::from_secs(2);
+/// Between two looks while a change is under way: nodes may go down or come back without any news.
+const LOOK: Duration = Duration::from_secs(1);
+/// Between two looks else; it is woken by every change.
+const IDLE: Duration = Duration::from_hours(1);
+/// Nodes named in the report.
+const NAMED: usize = 10;
+
+/// See the module's head.
+#[derive(Default)]
+pub struct LayoutDriver {
+    /// The epoch which the next may follow, and since when this node knows that it may.
+    ready: Mutex<Option<(u64, Duration)>>,
+}
+
+/// Starts the driver, and what wakes it.
+pub fn start(background: &Arc<Background>) {
+    start_worker(background, LayoutDriver::default());
+    let background = background.clone();
+    let env = background.node.env.clone();
+    env.spawn("layout news", async move {
+        let control = &background.node.control;
+        let mut epochs = control.cluster.epochs();
+        let mut news = control.membership.news();
+        let mut newer_incarnations = control.membership.newer_incarnations();
+        loop {
+            // Biased: all three lead to the same. None of the senders goes away before this node does.
+            tokio::select! { biased;
+                _ = newer_incarnations.changed() => {}
+                _ = epochs.changed() => {}
+                // What others say matters only during a change.
+                _ = news.changed(), if control.cluster.layout().is_changing() => {}
+            }
+            background.workers.wake(NAME);
+        }
+    });
+}
+
+impl Worker for LayoutDriver {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        if let Some(incarnation) = node.control.membership.newer_incarnation() {
+            missing_disk::trust_nothing(node, incarnation.saturating_add(1)).await?;
+        }
+        say_what_is_synced(node);
+        let layout = node.control.cluster.layout();
+        describe(node, &layout, report);
+        if !layout.is_changing() {
+            *self.ready.lock() = None;
+            return Ok(Next::After(IDLE));
+        }
+        let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(LOOK)) };
+        if !wait.is_zero() {
+            return Ok(Next::After(wait.min(LOOK)));
+        }
+        self.advance(node, &layout).await?;
+        Ok(Next::Again)
+    }
+}
+
+impl LayoutDriver {
+    /// How long this node still leaves it to others to end the phase; `None` while it may not end.
+    fn wait(&self, background: &Arc<Background>, layout: &ActiveLayout) -> Option<Duration> {
+        let node = &background.node;
+        let down = node.control.membership.down(background.settings.down_after);
+        let mut ready = self.ready.lock();
+        if !may_advance(layout, &node.control.membership.progress(), &down) {
+            *ready = None;
+            return None;
+        }
+        let live = layout.storage_nodes().into_iter().filter(|id| !down.contains(id));
+        let rank = live.take_while(|id| *id != node.id).count();
+        let now = node.env.now();
+        let since = match *ready {
+            Some((epoch, since)) if epoch == layout.epoch => since,
+            _ => now,
+        };
+        *ready = Some((layout.epoch, since));
+        let patience = RANK_DELAY * u32::try_from(rank).unwrap_or(u32::MAX);
+        Some(patience.saturating_sub(now.saturating_sub(since)))
+    }
+
+    async fn advance(&self, node: &Arc<Node>, layout: &ActiveLayout) -> Result<(), WorkerError> {
+        let next = layout.next_phase().map_err(|e| WorkerError::Other(e.to_string()))?;
+        let (version, phase) = (next.current.version, next.phase);
+        match Agreement::new(node.control.membership.clone()).agree(layout, next).await {
+            Ok(agreed) => {
+                tracing::info!(
+                    epoch = agreed.epoch,
+                    version,
+                    ?phase,
+                    "the layout change entered its next phase"
+                );
+                Ok(())
+            }
+            // Somebody else's came first: from there on.
+            Err(AgreeError::Conflict { .. }) => Ok(()),
+            Err(error) => {
+                // The others had their turns as well when this is tried again.
+                *self.ready.lock() = None;
+                Err(WorkerError::Other(error.to_string()))
+            }
+        }
+    }
+}
+
+/// Gives what is kept of the synced version to gossip. What is left to be done says the worker that does it.
+fn say_what_is_synced(node: &Node) {
+    let synced = node.control.synced();
+    let said = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
+    if said.synced != synced {
+        node.control.membership.set_progress(synced, said.partitions_left, said.blocks_left);
+    }
+}
+
+/// Tells the operator what the change waits for.
+fn describe(node: &Node, layout: &ActiveLayout, report: &Report) {
+    let waits = waits_for(layout, &node.control.membership.progress());
+    let mut notes = vec![format!(
+        "version {}, {:?}, epoch {}, {} more queued",
+        layout.current.version,
+        layout.phase,
+        layout.epoch,
+        layout.queued.len()
+    )];
+    notes.extend(waits.iter().take(NAMED).map(|wait| match wait.reason {
+        WaitReason::Epoch { at } => format!("node {} is at epoch {at}", wait.node.short()),
+        WaitReason::Copies { partitions_left, blocks_left } => {
+            let id = wait.node.short();
+            format!("node {id} has {partitions_left} partitions and {blocks_left} blocks left")
+        }
+    }));
+    report.notes(notes);
+}

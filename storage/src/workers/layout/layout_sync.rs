@@ -1,0 +1,392 @@
+//! The "layout sync" worker: completes this node's replicas after a layout change and reports when it is done
+//! (`common/docs/layout-phases.md`).
+//!
+//! For each partition of this node whose replica set changed in the current layout version, it copies:
+//!
+//! 1. The promises of conditional writes, then the rows. It pulls them from a read quorum of the set that serves reads, one node at a
+//!    time, at an epoch that those nodes have adopted. This covers every write acknowledged before the change; later writes are sent to
+//!    this node directly.
+//! 2. The blocks. Every block with a live reference needs a readable local copy. Missing ones are queued for the resync worker and
+//!    checked again later. A block that no replica has is lost, and does not delay the change.
+//!
+//! The version is then durably recorded as synced and announced. A node that missed the change does the same for all its partitions.
+//! After a restart the sync starts over, at the cost of one fingerprint comparison for each partition that is already equal. A new
+//! epoch of the same version continues the sync, and a new version restarts it.
+
+use crate::layout_store::SyncedError;
+use crate::workers::background::BLOCK_RESYNC;
+use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use crate::workers::repair::{missing_blocks, pull};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Holdings, Partition};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+pub const NAME: &str = "layout sync";
+
+/// Between looks when there is nothing to do, or nobody to pull from.
+const LOOK: Duration = Duration::from_secs(1);
+/// Before a node that failed, or refused a partition, is asked again.
+const RETRY: Duration = Duration::from_secs(2);
+/// Partitions whose blocks are looked for in one step.
+const BLOCK_PARTITIONS: usize = 4;
+/// Before blocks that were missing are looked for again: the first is for few, the last for many.
+const LOOK_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// Resync has this long to try before all holders are asked whether a block is lost.
+const LOST_AFTER: Duration = Duration::from_secs(10);
+
+/// A partition to be completed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Task {
+    partition: Partition,
+    /// Whom to pull from.
+    sources: Vec<NodeId>,
+    /// So many of them.
+    needed: usize,
+}
+
+/// What `me` has to complete for the current version.
+///
+/// It counts itself towards the quorum if it is in the set: what it acknowledged, it holds. But one that comes late, and
+/// was never complete, needs another node in any case.
+fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
+    let late = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
+    let task = |partition: Partition| {
+        let (set, quorum) = layout.sources(partition).unwrap_or_default();
+        let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != me).collect();
+        let own = usize::from(sources.len() < set.len());
+        let needed = quorum.saturating_sub(own).max(usize::from(late)).min(sources.len());
+        Task { partition, sources, needed }
+    };
+    holdings.to_sync(me, layout).into_iter().map(task).collect()
+}
+
+/// See the module's head.
+#[derive(Default)]
+pub struct LayoutSync(Mutex<State>);
+
+/// How far this version is.
+#[derive(Default)]
+struct State {
+    version: u64,
+    /// Whom each partition was pulled from.
+    pulled: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// Blocks of partitions whose rows are complete.
+    blocks: BTreeMap<Partition, Blocks>,
+    /// When to ask again: a node, or a node for one partition.
+    pauses: BTreeMap<(NodeId, Option<Partition>), Duration>,
+}
+
+/// How far the blocks of a partition are.
+#[derive(Clone, Debug, Default)]
+struct Blocks {
+    /// Since when they are looked for.
+    since: Option<Duration>,
+    /// Where to look next, and what this pass found missing so far.
+    from: Option<Vec<u8>>,
+    missing: u64,
+    lost: u64,
+    /// What the pass before found missing.
+    left: u64,
+    again_at: Duration,
+    done: bool,
+}
+
+impl State {
+    fn is_pulled(&self, task: &Task) -> bool {
+        let pulled = self.pulled.get(&task.partition);
+        let from = |node: &&NodeId| pulled.is_some_and(|nodes| nodes.contains(node));
+        task.sources.iter().filter(from).count() >= task.needed
+    }
+
+    fn may_ask(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
+        let pause = |key| self.pauses.get(&key).is_some_and(|until| *until > now);
+        !pause((node, None)) && !pause((node, Some(partition)))
+    }
+
+    fn pause(&mut self, node: NodeId, partition: Option<Partition>, now: Duration) {
+        self.pauses.insert((node, partition), now + RETRY);
+    }
+}
+
+impl Worker for LayoutSync {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let layout = node.control.cluster.layout();
+        if node.control.late_notes.load().is_some() {
+            node.control.membership.set_progress(0, layout.current.partitions_of(node.id).len() as u32, 0);
+            return Ok(Next::After(LOOK));
+        }
+        let holdings = node.control.layout_store.holdings();
+        let (version, synced) = (layout.current.version, holdings.synced());
+        if layout.is_empty() || synced >= version {
+            node.control.membership.set_progress(synced, 0, 0);
+            return Ok(Next::After(LOOK));
+        }
+        let mut state = self.0.lock().await;
+        if state.version != version {
+            *state = State { version, ..State::default() };
+        }
+        let (waiting, tasks): (Vec<Task>, Vec<Task>) = plan(&layout, &holdings, node.id)
+            .into_iter()
+            .partition(|task| !node.control.is_member(task.partition));
+        if state.pulled.is_empty() {
+            report.begin(node.env.now(), tasks.len() as u64);
+        }
+        let busy_with_rows = pull_some(background, &layout, &tasks, &mut state, report).await;
+        let busy_with_blocks = find_blocks(background, &layout, &tasks, &mut state).await?;
+
+        let rows_left = waiting.len() + tasks.iter().filter(|task| !state.is_pulled(task)).count();
+        let blocks_left: u64 = state.blocks.values().map(|blocks| blocks.left.max(blocks.missing)).sum();
+        let is_done = |task: &&Task| state.blocks.get(&task.partition).is_some_and(|blocks| blocks.done);
+        let done = tasks.iter().filter(is_done).count();
+        report.progress(done as u64, (tasks.len() + waiting.len()) as u64);
+        report.queue(blocks_left);
+        say_lost(&state, report);
+        if done == tasks.len() && waiting.is_empty() {
+            match node.control.layout_store.set_synced(version).await {
+                Ok(()) => tracing::info!(
+                    version,
+                    partitions = done,
+                    "layout sync finished: this node's copies are complete"
+                ),
+                Err(SyncedError::Meta(error)) => return Err(error.into()),
+                // The layout moved on just now.
+                Err(SyncedError::NotSynced(reason)) => {
+                    tracing::debug!(version, %reason, "layout sync is not complete yet");
+                }
+            }
+            return Ok(Next::Again);
+        }
+        node.control.membership.set_progress(
+            synced,
+            u32::try_from(rows_left).unwrap_or(u32::MAX),
+            blocks_left,
+        );
+        Ok(if busy_with_rows || busy_with_blocks { Next::Again } else { Next::After(LOOK) })
+    }
+}
+
+fn say_lost(state: &State, report: &Report) {
+    let lost: u64 = state.blocks.values().map(|blocks| blocks.lost).sum();
+    let note = format!("{lost} blocks are lost: no replica has a readable copy");
+    report.notes(if lost > 0 { vec![note] } else { Vec::new() });
+}
+
+/// Pulls some partitions from the next of their sources. True if there was something to do.
+async fn pull_some(
+    background: &Arc<Background>,
+    layout: &ActiveLayout,
+    tasks: &[Task],
+    state: &mut State,
+    report: &Report,
+) -> bool {
+    let node = &background.node;
+    let now = node.env.now();
+    let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+    let mut chosen = 0;
+    for task in tasks.iter().filter(|task| !state.is_pulled(task)) {
+        let pulled = state.pulled.get(&task.partition);
+        let mut sources = task.sources.clone();
+        sources.retain(|peer| {
+            pulled.is_none_or(|nodes| !nodes.contains(peer))
+                && state.may_ask(*peer, task.partition, now)
+                && node.control.cluster.pool().peer_stats(*peer).connected
+        });
+        node.control.cluster.order(&mut sources);
+        if let Some(peer) = sources.first() {
+            by_peer.entry(*peer).or_default().push(task.partition);
+            chosen += 1;
+        }
+        if chosen >= BATCH_PARTITIONS {
+            break;
+        }
+    }
+    let outcome = pull_batch(background, layout.epoch, by_peer, report).await;
+    for (peer, partition) in outcome.pulled {
+        state.pulled.entry(partition).or_default().insert(peer);
+    }
+    for (peer, partition) in outcome.failed {
+        state.pause(peer, partition, now);
+    }
+    chosen > 0
+}
+
+/// Looks for the blocks of some partitions whose rows are complete. True if there was something to do.
+async fn find_blocks(
+    background: &Arc<Background>,
+    layout: &ActiveLayout,
+    tasks: &[Task],
+    state: &mut State,
+) -> Result<bool, WorkerError> {
+    let node = &background.node;
+    let now = node.env.now();
+    let ready: Vec<Partition> = tasks
+        .iter()
+        .filter(|task| state.is_pulled(task))
+        .map(|task| task.partition)
+        .filter(|p| state.blocks.get(p).is_none_or(|blocks| !blocks.done && blocks.again_at <= now))
+        .take(BLOCK_PARTITIONS)
+        .collect();
+    for partition in &ready {
+        let mut blocks = state.blocks.get(partition).cloned().unwrap_or_default();
+        look(background, layout, *partition, &mut blocks).await?;
+        state.blocks.insert(*partition, blocks);
+    }
+    Ok(!ready.is_empty())
+}
+
+/// Looks at some references of a partition.
+async fn look(
+    background: &Arc<Background>,
+    layout: &ActiveLayout,
+    partition: Partition,
+    blocks: &mut Blocks,
+) -> Result<(), WorkerError> {
+    let node = &background.node;
+    let now = node.env.now();
+    let since = *blocks.since.get_or_insert(now);
+    let from = blocks.from.take();
+    let page =
+        pull::reading(node, move |node| missing_blocks::missing(node, partition, from.as_deref())).await?;
+    let mut missing = page.missing;
+    if now.saturating_sub(since) >= LOST_AFTER {
+        let lost = missing_blocks::lost(node, layout, partition, &missing).await;
+        blocks.lost += lost.len() as u64;
+        missing.retain(|block| !lost.contains(block));
+    }
+    queue_unless_queued(background, partition, &missing).await?;
+    blocks.missing += missing.len() as u64;
+    blocks.from = page.next;
+    if blocks.from.is_none() {
+        blocks.left = std::mem::take(&mut blocks.missing);
+        blocks.done = blocks.left == 0;
+        let (few, many) = LOOK_AGAIN;
+        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(few, many);
+        blocks.again_at = node.env.now() + wait;
+        if blocks.done && blocks.lost > 0 {
+            let lost = blocks.lost;
+            tracing::error!(partition = partition.0, lost, "blocks are lost: no replica has a readable copy");
+        } else if !blocks.done {
+            blocks.lost = 0;
+        }
+    }
+    Ok(())
+}
+
+/// Queues blocks to be fetched, those that are not queued already: queueing them again would put them off.
+async fn queue_unless_queued(
+    background: &Arc<Background>,
+    partition: Partition,
+    blocks: &[Hash],
+) -> Result<(), WorkerError> {
+    let node = &background.node;
+    if blocks.is_empty() {
+        return Ok(());
+    }
+    let asked = blocks.to_vec();
+    let unqueued =
+        pull::reading(node, move |node| missing_blocks::not_queued(node, partition, asked)).await?;
+    background.check_blocks(&unqueued).await?;
+    background.workers.wake(BLOCK_RESYNC);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::layout::{Layout, Parameters, Role, ZoneRedundancy, compute};
+
+    const ME: NodeId = NodeId([9; 32]);
+
+    fn node(i: u8) -> NodeId {
+        NodeId([i; 32])
+    }
+
+    /// A layout of one partition on these nodes.
+    fn on(before: &ActiveLayout, holders: &[u8]) -> ActiveLayout {
+        let parameters =
+            Parameters { replication_factor: holders.len(), zone_redundancy: ZoneRedundancy::AtLeast(1) };
+        let role = |i: &u8| (node(*i), Role { zone: format!("z{i}"), capacity: 1 << 30, tags: vec![] });
+        let roles = holders.iter().map(role).collect();
+        let next: Layout = compute(Some(before.newest()), &roles, &parameters, 0).unwrap().0;
+        before.apply(next).unwrap()
+    }
+
+    fn first(holders: &[u8]) -> ActiveLayout {
+        let parameters = Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1) };
+        on(&ActiveLayout::empty(parameters, 0), holders)
+    }
+
+    /// What this node has to do after it learnt these layouts one after the other.
+    fn tasks(learnt: &[&ActiveLayout]) -> Vec<Task> {
+        let mut holdings = Holdings::default();
+        let mut before = ActiveLayout::empty(learnt[0].current.parameters, 0);
+        for layout in learnt {
+            holdings.learn(ME, &before, layout, true);
+            before = (*layout).clone();
+        }
+        plan(&before, &holdings, ME)
+    }
+
+    fn task(sources: &[u8], needed: usize) -> Vec<Task> {
+        vec![Task { partition: Partition(0), sources: sources.iter().map(|i| node(*i)).collect(), needed }]
+    }
+
+    #[test]
+    fn a_read_quorum_of_the_old_set_is_pulled_from_and_counts_a_member_of_it() {
+        let old = first(&[1, 2, 3]);
+        assert_eq!(tasks(&[&old, &on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
+        let with_me = first(&[1, 2, 9]);
+        assert_eq!(tasks(&[&with_me, &on(&with_me, &[2, 3, 9])]), task(&[1, 2], 1));
+        assert_eq!(tasks(&[&with_me, &on(&with_me, &[1, 2, 9])]), [], "nothing moves");
+        assert_eq!(tasks(&[&with_me]), [], "the first layout is complete as it is");
+        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not this node's");
+    }
+
+    #[test]
+    fn quorums_are_of_the_set_that_is_left() {
+        let one = first(&[1]);
+        assert_eq!(tasks(&[&one, &on(&one, &[1, 2, 9])]), task(&[1], 1));
+        let five = first(&[1, 2, 3, 4, 5]);
+        assert_eq!(tasks(&[&five, &on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
+        let two = first(&[1, 9]);
+        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has all that was acknowledged");
+    }
+
+    #[test]
+    fn one_that_comes_late_pulls_from_those_who_went_on_without_it() {
+        let old = first(&[1, 2, 3]);
+        let introduced = on(&old, &[2, 3, 9]);
+        let stable = introduced.next_phase().unwrap().next_phase().unwrap();
+        assert_eq!(tasks(&[&introduced, &stable]), task(&[2, 3], 1));
+        // With two copies a quorum of reads is one: its own does not count for that.
+        let two = first(&[1, 2]);
+        let stable = on(&two, &[2, 9]).next_phase().unwrap().next_phase().unwrap();
+        assert_eq!(tasks(&[&stable]), task(&[2], 1));
+    }
+
+    #[test]
+    fn each_source_counts_once_and_failures_are_waited_out() {
+        let mut state = State::default();
+        let one = &task(&[1, 2, 3], 2)[0];
+        state.pulled.entry(one.partition).or_default().extend([node(1), node(7)]);
+        assert!(!state.is_pulled(one), "one of them is no source");
+        state.pulled.entry(one.partition).or_default().insert(node(3));
+        assert!(state.is_pulled(one));
+        let now = Duration::from_secs(10);
+        state.pause(node(1), Some(Partition(0)), now);
+        assert!(!state.may_ask(node(1), Partition(0), now) && state.may_ask(node(1), Partition(1), now));
+        state.pause(node(1), None, now);
+        assert!(!state.may_ask(node(1), Partition(1), now));
+        assert!(state.may_ask(node(1), Partition(1), now + RETRY));
+    }
+}

@@ -1,0 +1,176 @@
+//! The "partition drop" worker: deletes rows that this node must no longer serve. There are two cases.
+//!
+//! - *Leftovers* are the rows of a partition that a layout moved away. They may predate deletions whose tombstones have since been
+//!   garbage collected. They are dropped once all current replicas are complete. If the partition is assigned to this node again, they
+//!   are dropped first; the node then accepts writes immediately, and layout sync fills in the rest.
+//! - *Lost* partitions are those in which this node may be missing writes that it acknowledged, because its metadata was rolled back.
+//!   It could form a read quorum with another node that misses the same write. It therefore does not serve the partition until it has
+//!   dropped its rows and pulled them again from a quorum of the *other* replicas. The old rows are kept until those replicas respond,
+//!   in case they never do.
+//!
+//! A refill also waits until every write or promise that this node acknowledged before the rollback, and that may still be in flight to
+//! other nodes, has expired. Such an operation counts on both this node and the others for its quorum.
+//!
+//! Blocks are released by the resync worker as usual, once nothing refers to them.
+
+use super::layout_sync;
+use crate::commit::Job;
+use crate::workers::background::BLOCK_RESYNC;
+use crate::workers::disks::missing_disk;
+use crate::workers::repair::pull;
+use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "partition drop";
+
+/// Between looks at what has become droppable.
+const LOOK: Duration = Duration::from_secs(2);
+/// Entries removed in one job, so that the writes of clients get their turn in between.
+const ENTRIES: usize = 500;
+/// Partitions dropped in one step.
+const PARTITIONS: usize = 4;
+
+/// See the module's head.
+#[derive(Default)]
+pub struct PartitionDrop {
+    /// Partitions whose rows were dropped by this process, and which are being filled again.
+    emptied: Mutex<BTreeSet<Partition>>,
+    /// The last lost partition tried in the current pass, so that those without a quorum don't hold up the rest.
+    last_tried: Mutex<Option<Partition>>,
+}
+
+impl Worker for PartitionDrop {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let layout = node.control.cluster.layout();
+        if let Some(wait) = missing_disk::look(background, &layout).await? {
+            return Ok(Next::After(wait));
+        }
+        let (mut leftovers, lost) = (node.control.layout_store.leftovers(), node.control.layout_store.lost());
+        // Those that were given again first: they take no writes before.
+        leftovers.sort_by_key(|partition| !layout.holds(node.id, *partition));
+        report.queue((leftovers.len() + lost.len()) as u64);
+        if layout.is_empty() || leftovers.len() + lost.len() == 0 {
+            return Ok(Next::After(LOOK));
+        }
+        let acks = node.control.membership.progress();
+        let mut done = 0;
+        for partition in
+            leftovers.into_iter().filter(|p| may_drop(&layout, &acks, node.id, *p)).take(PARTITIONS)
+        {
+            // It may have been lost before, and emptied and filled again in part: that must go too.
+            self.emptied.lock().remove(&partition);
+            self.empty(background, partition, report).await?;
+            node.control.layout_store.dropped(partition).await?;
+            self.emptied.lock().remove(&partition);
+            done += 1;
+        }
+        let batch = if done < PARTITIONS { self.next_batch(lost) } else { Vec::new() };
+        for partition in self.refill(background, &layout, &batch, report).await? {
+            node.control.layout_store.refilled(partition).await?;
+            self.emptied.lock().remove(&partition);
+            done += 1;
+        }
+        if done > 0 {
+            background.workers.wake(layout_sync::NAME);
+        }
+        Ok(if done == 0 && batch.is_empty() { Next::After(LOOK) } else { Next::Again })
+    }
+}
+
+impl PartitionDrop {
+    /// Removes all rows of a leftover partition, once.
+    async fn empty(
+        &self,
+        background: &Arc<Background>,
+        partition: Partition,
+        report: &Report,
+    ) -> Result<(), WorkerError> {
+        let node = &background.node;
+        if self.emptied.lock().contains(&partition) {
+            return Ok(());
+        }
+        let _alone = background.sync.lock(partition).await;
+        let commit = &node.rows.plane()?.commit;
+        // What was let in while the partition was this node's is written, or refused, by then.
+        commit.barrier().await?;
+        loop {
+            let done = commit.submit(Job::forget(partition.0, ENTRIES)).await?;
+            report.count(ENTRIES as u64, 0);
+            if !done.more {
+                break;
+            }
+        }
+        self.emptied.lock().insert(partition);
+        background.workers.wake(BLOCK_RESYNC);
+        tracing::info!(partition = partition.0, "dropped the rows of a previously held partition");
+        Ok(())
+    }
+
+    /// The next of the `lost` partitions, which ascend. Empty at the end of a pass; the next call starts a new one.
+    fn next_batch(&self, lost: Vec<Partition>) -> Vec<Partition> {
+        let mut last = self.last_tried.lock();
+        let untried = lost.into_iter().filter(|partition| last.is_none_or(|last| *partition > last));
+        let batch: Vec<Partition> = untried.take(BATCH_PARTITIONS).collect();
+        *last = batch.last().copied();
+        batch
+    }
+
+    /// Replaces the rows of lost partitions with those of a quorum of other nodes. Returns the partitions that are complete.
+    async fn refill(
+        &self,
+        background: &Arc<Background>,
+        layout: &ActiveLayout,
+        batch: &[Partition],
+        report: &Report,
+    ) -> Result<Vec<Partition>, WorkerError> {
+        let node = &background.node;
+        let is_outdated = || node.control.cluster.layout().epoch != layout.epoch;
+        if is_outdated() {
+            return Ok(Vec::new());
+        }
+        let (mut complete, replicated): (Vec<Partition>, Vec<Partition>) =
+            batch.iter().partition(|partition| pull::others(node, layout, **partition).0.is_empty());
+        for partition in &complete {
+            tracing::warn!(
+                partition = partition.0,
+                "no other node has a copy: keeping the local rows, which may be outdated"
+            );
+        }
+        if node.env.now().saturating_sub(node.started) < background.settings.tombstone_settle {
+            return Ok(complete);
+        }
+        let ready = pull::ready_sources(node, layout, &replicated).await?;
+        for partition in ready.keys() {
+            if is_outdated() {
+                return Ok(Vec::new());
+            }
+            self.empty(background, *partition, report).await?;
+        }
+        // Each round takes one more source for every partition, so later sources send only what earlier ones lacked.
+        let mut pulled = Vec::new();
+        for round in 0..ready.values().map(|ready| ready.peers.len()).max().unwrap_or_default() {
+            let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+            for (partition, ready) in &ready {
+                if let Some(peer) = ready.peers.get(round) {
+                    by_peer.entry(*peer).or_default().push(*partition);
+                }
+            }
+            pulled.extend(pull_batch(background, layout.epoch, by_peer, report).await.pulled);
+        }
+        let sources = |partition: Partition| pulled.iter().filter(|(_, pulled)| *pulled == partition).count();
+        complete.extend(ready.iter().filter(|(p, ready)| sources(**p) >= ready.needed).map(|(p, _)| *p));
+        // Another epoch may have other sources.
+        Ok(if is_outdated() { Vec::new() } else { complete })
+    }
+}

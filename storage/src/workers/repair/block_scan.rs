@@ -1,0 +1,333 @@
+//! The "block scan" worker: compares references, the block index and the disks, and queues the differences for the resync worker. Its
+//! only direct change is to remove block files that have no index entry.
+//!
+//! It makes three passes, none of which reads block contents. They check that every live reference in a partition of this node has an
+//! index entry with an existing, readable location, that every index entry has a live reference, and that every file of a large block
+//! has an index entry.
+//!
+//! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, and on demand
+//! (`hayloft repair blocks`). It resumes after a restart.
+
+use super::pull::reading;
+use crate::blocks::{DiskId, Location, Place, ScanDepth, ScanItem};
+use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::node::Node;
+use crate::rounds::{BLOCK_SCAN, Round};
+use crate::tables::stored::Stored;
+use crate::tables::{Overlay, TablesError, key};
+use crate::workers::disks::block_copies::{not_queued, remove_unnamed};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::{TableId, place_of_block};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = BLOCK_SCAN;
+/// References or index entries looked at in one step.
+const PAGE: usize = 4096;
+const IDLE: Duration = Duration::from_secs(5);
+/// Directories of blocks looked at in one step, if they hold little.
+const DIRECTORIES: u8 = 16;
+/// How long a disk may take to list one directory.
+const LIST_PATIENCE: Duration = Duration::from_secs(30);
+
+/// The worker.
+#[derive(Default)]
+pub struct BlockScan(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    /// How often a disk had been opened again when that was last seen to.
+    reopened: u64,
+}
+
+/// Asks for a scan.
+pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
+    background.ask_for_round(NAME).await
+}
+
+/// Where a round is: the first byte is the pass.
+const REFERENCES: u8 = 0;
+const INDEX: u8 = 1;
+const FILES: u8 = 2;
+
+impl Worker for BlockScan {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        1
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        if node.rows.plane().is_err() {
+            return Ok(Next::After(IDLE));
+        }
+        let mut round = background.block_work.round(node, NAME).await?;
+        let disks_moved = self.disks_moved(node, &round);
+        if round.began_ms.is_none() || disks_moved {
+            // A disk that is lost while a round is under way: the round begins anew.
+            let (now, disks) = (node.env.wall_millis(), present(node));
+            let first = round.number == 0 && round.wanted.is_none();
+            // Put off only for as long as this node does not know which blocks are needed.
+            let due = round.is_due(now) || (round.wanted.is_some() && knows_references(node));
+            if !disks_moved && !first && !due {
+                if disks.keys().any(|disk| !round.disks.contains_key(disk)) {
+                    background.block_work.change_round(node, NAME, |round| round.disks.extend(disks)).await?;
+                }
+                return Ok(Next::After(IDLE));
+            }
+            let all = estimate(node);
+            round = background
+                .block_work
+                .change_round(node, NAME, |round| {
+                    round.begin(now);
+                    round.cursor = vec![REFERENCES];
+                    (round.all, round.disks, round.faults) = (all, disks, 0);
+                    round.clone()
+                })
+                .await?;
+            self.0.lock().reopened = node.blocks.store.reopened();
+            report.begin(node.env.now(), all);
+            tracing::info!("block scan started: comparing the index with references and disks");
+        }
+        self.go_on(background, &round, report).await
+    }
+}
+
+/// Whether this node has had everything from the others that the present layout gives it.
+fn knows_references(node: &Node) -> bool {
+    node.control.synced() >= node.control.cluster.layout().current.version
+}
+
+/// The disks that can be read.
+fn present(node: &Node) -> BTreeMap<DiskId, u64> {
+    node.blocks.store.readable_disks().into_iter().map(|disk| (disk, 0)).collect()
+}
+
+fn estimate(node: &Node) -> u64 {
+    let spaces = node.rows.engine.stats().spaces;
+    let wanted = [Space::Table(TableId::BlockRef), Space::BlockIndex];
+    spaces.iter().filter(|space| wanted.contains(&space.space)).map(|space| space.entries).sum()
+}
+
+impl BlockScan {
+    /// Whether blocks may be missing that the last round, or the present one, found.
+    fn disks_moved(&self, node: &Node, round: &Round) -> bool {
+        let now = present(node);
+        let lost = round.disks.keys().any(|disk| !now.contains_key(disk));
+        lost || node.blocks.store.reopened() != self.0.lock().reopened
+    }
+
+    async fn go_on(
+        &self,
+        background: &Arc<Background>,
+        round: &Round,
+        report: &Report,
+    ) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let (pass, at) = round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, at)| (*pass, at));
+        let (cursor, looked, found) = match pass {
+            REFERENCES => self.references(background, at.to_vec()).await?,
+            INDEX => self.index(background, at.to_vec()).await?,
+            _ => self.files(node, at, report).await?,
+        };
+        let now = node.env.wall_millis();
+        let ended = cursor.is_none();
+        let disks = present(node);
+        background
+            .block_work
+            .go_on(node, NAME, round.number, |round| {
+                round.done += looked;
+                round.faults += found;
+                if let Some(cursor) = cursor {
+                    round.cursor = cursor;
+                } else {
+                    round.finish(now);
+                    // Disks that came while it ran are known from now on; one that went is noticed next.
+                    round.disks.extend(disks);
+                }
+            })
+            .await?;
+        report.count(looked, 0);
+        report.progress(round.done + looked, round.all.max(round.done + looked));
+        report.notes(vec![format!("problems found so far: {}", round.faults + found)]);
+        if ended {
+            let found = round.faults + found;
+            tracing::info!(found, "block scan finished");
+        }
+        Ok(Next::Again)
+    }
+
+    /// References whose blocks have no good entry.
+    async fn references(
+        &self,
+        background: &Arc<Background>,
+        from: Vec<u8>,
+    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+        let node = &background.node;
+        let (page, missing) = reading(node, move |node| read_references(node, from)).await?;
+        let found = queue(background, missing).await?;
+        Ok((Some(page.next(REFERENCES, INDEX)), page.looked, found))
+    }
+
+    /// Entries without reference, and those that can't be read.
+    async fn index(
+        &self,
+        background: &Arc<Background>,
+        from: Vec<u8>,
+    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+        let node = &background.node;
+        let tables = node.rows.plane()?.tables;
+        let read = reading(node, move |node| {
+            let view = node.rows.engine.snapshot();
+            let overlay = Overlay::new(&*view);
+            let (mut page, mut blocks) = (Page::default(), Vec::new());
+            let range = KeyRange { from, to: None };
+            view.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
+                if blocks.len() >= PAGE {
+                    page.more = Some(key.to_vec());
+                    return Step::Stop;
+                }
+                page.looked += 1;
+                if let Ok(block) = <[u8; 32]>::try_from(&key[..]) {
+                    blocks.push((Hash(block), Location::decode(value).is_ok()));
+                }
+                Step::Next
+            })?;
+            let mut unneeded = Vec::new();
+            for (block, readable) in blocks {
+                if !readable || !tables.is_referred(&overlay, &block)? {
+                    unneeded.push(block);
+                }
+            }
+            Ok((page, unneeded))
+        });
+        let (page, unneeded) = read.await?;
+        let found = queue(background, unneeded).await?;
+        Ok((Some(page.next(INDEX, FILES)), page.looked, found))
+    }
+
+    /// Files that no entry names, some directories of each disk at a time. They are removed.
+    async fn files(
+        &self,
+        node: &Arc<Node>,
+        at: &[u8],
+        report: &Report,
+    ) -> Result<(Option<Vec<u8>>, u64, u64), WorkerError> {
+        let first = at.first().copied().unwrap_or_default();
+        let (mut last, mut listed, mut found) = (first, 0, 0);
+        for directory in first..=first.saturating_add(DIRECTORIES - 1) {
+            last = directory;
+            for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
+                let list = unnamed(node, disk.disk, directory);
+                let Ok(list) = tokio::time::timeout(LIST_PATIENCE, list).await else {
+                    let error = format!("disk {} timed out listing a directory and was skipped", disk.disk);
+                    report.error(node.env.now(), &error);
+                    continue;
+                };
+                let (files, unnamed) = list?;
+                listed += files;
+                for block in unnamed {
+                    found += u64::from(remove_unnamed(node, block, disk.disk).await?);
+                }
+            }
+            if listed >= PAGE {
+                break;
+            }
+        }
+        Ok((last.checked_add(1).map(|next| vec![FILES, next]), 0, found))
+    }
+}
+
+/// How far a page went.
+#[derive(Default)]
+struct Page {
+    /// Where to go on within the pass.
+    more: Option<Vec<u8>>,
+    looked: u64,
+}
+
+impl Page {
+    fn next(&self, pass: u8, after: u8) -> Vec<u8> {
+        match &self.more {
+            Some(key) => [&[pass], key.as_slice()].concat(),
+            None => vec![after],
+        }
+    }
+}
+
+/// A page of references: the blocks of live ones that this node should hold and has no copy of.
+fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>), TablesError> {
+    let view = node.rows.engine.snapshot();
+    let layout = node.control.cluster.layout();
+    let (mut page, mut blocks) = (Page::default(), Vec::new());
+    let range = KeyRange { from, to: None };
+    view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
+        if page.looked >= PAGE as u64 {
+            page.more = Some(key.to_vec());
+            return Step::Stop;
+        }
+        page.looked += 1;
+        // A damaged reference may be live.
+        let live = Stored::parse(TableId::BlockRef, key, value).map_or(true, |stored| stored.live);
+        if let Some((block, _)) = key::split(key)
+            && let Ok(block) = <[u8; 32]>::try_from(block)
+            && live
+            && blocks.last() != Some(&Hash(block))
+        {
+            blocks.push(Hash(block));
+        }
+        Step::Next
+    })?;
+    let mut missing = Vec::new();
+    for block in blocks {
+        if !layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
+            continue;
+        }
+        let entry = view.get(Space::BlockIndex, block.as_bytes())?;
+        let location = entry.and_then(|entry| Location::decode(&entry).ok());
+        let good = location.is_some_and(|location| {
+            // A disk that can't be asked now is another's business.
+            node.blocks.store.is_readable(&location)
+                && node.blocks.store.is_present(&block, &location).unwrap_or(true)
+        });
+        if !good {
+            missing.push(block);
+        }
+    }
+    Ok((page, missing))
+}
+
+/// Queues blocks that are not queued yet; says how many.
+async fn queue(background: &Arc<Background>, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
+    let node = &background.node;
+    let wanted = not_queued(node, blocks).await?;
+    background.check_blocks(&wanted).await?;
+    Ok(wanted.len() as u64)
+}
+
+/// How many files there are in a directory of a disk, and the blocks of those that no index entry names.
+async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
+    reading(node, move |node| {
+        let Ok(files) = node.blocks.store.scan_files(disk, first, ScanDepth::Names) else {
+            return Ok((0, Vec::new()));
+        };
+        let (mut listed, mut unnamed) = (0, Vec::new());
+        for item in files {
+            listed += 1;
+            let ScanItem::Block { hash, .. } = item else { continue };
+            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
+            let location = entry.and_then(|entry| Location::decode(&entry).ok());
+            if !location.is_some_and(|at| at.disk == disk && at.place == Place::Plain) {
+                unnamed.push(hash);
+            }
+        }
+        Ok((listed, unnamed))
+    })
+    .await
+}

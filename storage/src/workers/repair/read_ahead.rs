@@ -1,0 +1,175 @@
+//! Read-ahead for large resyncs: fetches blocks in their order on the source's disks, because queue order would cost one seek each.
+//!
+//! The source reads its segments in batches and reports the blocks in each. This node then fetches the ones that it lacks in the usual
+//! way, and they are served from the source's page cache. The newest segments come first, because they hold the writes missed during an
+//! outage. A disk is read only while that is faster than the seeks that it saves. This is purely an optimization: any block that it
+//! misses remains in the resync queue.
+
+use super::pull::reading;
+use super::resync_queue::{Action, Task, judge};
+use crate::meta::Space;
+use crate::node::Node;
+use crate::tables::Overlay;
+use crate::tables::queue::{Entry, Work};
+use crate::workers::WorkerError;
+use crate::workers::disks::scan_batch::Stretch;
+use hayloft_common::codec;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::schema::place_of_block;
+use hayloft_common::throttle::DutyCycle;
+use hayloft_proto::body::Body;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::fanout;
+use hayloft_proto::message::sync::{DiskPosition, ReadAhead, ReadAheadReply};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Blocks that have to be lacking.
+const MANY: usize = 256;
+/// Bytes read for one question.
+const STRETCH: u64 = 32 << 20;
+/// The bytes read per request while clients use the node.
+const BATCH_BYTES_IN_USE: u64 = 4 << 20;
+/// While clients use the node, they get the disk half of the time.
+const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
+/// What a hard disk reads in the time that it needs to seek a block and read it.
+const BLOCK_WORTH: u64 = 3 << 20;
+/// What may be read of a disk in vain.
+const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
+/// Who takes longer for a stretch is not waited for again.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
+pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
+    let began = node.env.now();
+    let is_throttled = node.asked_by_client.is_recent(began);
+    let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { STRETCH };
+    let reply = node.blocking(move |node| next_stretch(node, from, bytes)).await?;
+    if is_throttled {
+        tokio::time::sleep(THROTTLE.pause_after(node.env.now().saturating_sub(began))).await;
+    }
+    Ok(reply)
+}
+
+fn next_stretch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadReply, RpcError> {
+    let store = &node.blocks.store;
+    for disk in store.disks().into_iter().filter(|disk| disk.readable && disk.disk.0 >= from.disk) {
+        let disk = disk.disk;
+        let from = if disk.0 == from.disk { from } else { DiskPosition::before(disk.0) };
+        // Segments are numbered from 1.
+        let mut segments = store.segments(disk).into_keys();
+        let Some(segment) = segments.rfind(|segment| (1..=from.segment).contains(segment)) else { continue };
+        let offset = if segment == from.segment { from.offset.min(u32::MAX.into()) } else { 0 };
+        let stretch = Stretch::read(node, store.scan_segment(disk, segment, offset)?, bytes)?;
+        let (segment, offset) = stretch.next.map_or((segment - 1, 0), |offset| (segment, offset));
+        return Ok(ReadAheadReply {
+            blocks: stretch.live.into_iter().map(|(block, _)| block).collect(),
+            bytes: stretch.bytes,
+            next: Some(DiskPosition { disk: disk.0, segment, offset }),
+        });
+    }
+    Ok(ReadAheadReply::default())
+}
+
+/// Another node whose disks are being gone through.
+pub(crate) struct Source {
+    node: NodeId,
+    /// `None`: it is over.
+    next: Option<DiskPosition>,
+    /// Bytes that may still be read of the present disk without anything that is lacking.
+    credit: u64,
+}
+
+fn asked_for(node: &Node, block: &Hash) -> Option<NodeId> {
+    fanout::first_other(&node.control.cluster, place_of_block(block))
+}
+
+impl Source {
+    /// The nodes that would be asked for what these tasks fetch, if that is much.
+    pub(crate) fn of(node: &Node, tasks: &[Task]) -> Vec<Self> {
+        let fetches = || tasks.iter().filter(|task| matches!(task.action, Action::Fetch(_)));
+        if fetches().count() < MANY {
+            return Vec::new();
+        }
+        let nodes: BTreeSet<NodeId> = fetches().filter_map(|task| asked_for(node, &task.block)).collect();
+        nodes
+            .into_iter()
+            .map(|node| Self { node, next: Some(DiskPosition::before(0)), credit: CREDIT })
+            .collect()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.next.is_none()
+    }
+
+    /// Has the next stretch read: what is to be fetched of it.
+    pub(crate) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
+        let Some(from) = self.next.take() else { return Vec::new() };
+        self.read(node, from).await.unwrap_or_else(|error| {
+            tracing::info!(from = %self.node.short(), %error, "read-ahead failed; fetching blocks without it");
+            Vec::new()
+        })
+    }
+
+    async fn read(&mut self, node: &Arc<Node>, from: DiskPosition) -> Result<Vec<Task>, WorkerError> {
+        let (reply, _) =
+            node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), PATIENCE).await?;
+        let ReadAheadReply { mut blocks, bytes, next } = reply;
+        blocks.retain(|block| asked_for(node, block) == Some(self.node));
+        let tasks = lacking(node, blocks).await?;
+        self.next = next.and_then(|next| self.account(from, next, bytes, tasks.len()));
+        Ok(tasks)
+    }
+
+    /// Where to go on after a stretch of so many bytes, of whose blocks so many were lacking.
+    fn account(
+        &mut self,
+        from: DiskPosition,
+        next: DiskPosition,
+        bytes: u64,
+        lacking: usize,
+    ) -> Option<DiskPosition> {
+        let credit = if next.disk == from.disk { self.credit } else { CREDIT };
+        let left = (credit + lacking as u64 * BLOCK_WORTH).checked_sub(bytes);
+        self.credit = left.unwrap_or(CREDIT).min(4 * CREDIT);
+        if left.is_some() { Some(next) } else { next.disk.checked_add(1).map(DiskPosition::before) }
+    }
+}
+
+/// Those of the blocks that this node should hold and doesn't, whether they are queued yet or not.
+async fn lacking(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, WorkerError> {
+    let tables = node.rows.plane()?.tables;
+    reading(node, move |node| {
+        let view = node.rows.engine.snapshot();
+        let (overlay, mut tasks) = (Overlay::new(&*view), Vec::new());
+        for block in blocks {
+            let Some(action @ Action::Fetch(_)) = judge(node, tables, &overlay, &block, false)? else {
+                continue;
+            };
+            let work = Work::CheckBlock { block };
+            let key = work.key(tables.partition(block.as_bytes()));
+            let queued = view.get(Space::Queue, &key)?.and_then(|entry| codec::decode(&entry).ok());
+            let entry = queued.unwrap_or(Entry { work, queued_ms: 0 });
+            tasks.push(Task { key: key.into(), entry, block, action });
+        }
+        Ok(tasks)
+    })
+    .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_read_as_long_as_that_saves_time() {
+        let at = DiskPosition { disk: 7, segment: 1, offset: 0 };
+        let stretches = |lacking| {
+            let mut source = Source { node: NodeId::default(), next: None, credit: CREDIT };
+            (0..1000).find(|_| source.account(at, at, STRETCH, lacking) == Some(DiskPosition::before(8)))
+        };
+        assert_eq!([stretches(0), stretches(8), stretches(16)], [Some(24), Some(96), None]);
+    }
+}

@@ -1,0 +1,87 @@
+//! The "recount" worker: recomputes the fingerprints and counters of every partition and corrects them while the node serves requests.
+//! It runs only on demand (`hayloft repair counters`).
+
+use super::pull::reading;
+use crate::commit::Job;
+use crate::tables::recount;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::layout::Partition;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "recount";
+
+/// It is woken when there is something to do.
+const IDLE: Duration = Duration::from_hours(1);
+
+/// Begins a recount of everything, from the start if one is under way.
+pub fn start(background: &Arc<Background>) {
+    background.sync.ask_to_recount();
+    background.workers.wake(NAME);
+}
+
+/// See the module's head.
+#[derive(Default)]
+pub struct Recount {
+    /// The next partition of the round under way, and what was wrong so far.
+    next: Mutex<Option<(u16, usize)>>,
+}
+
+impl Worker for Recount {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        1
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let layout = node.control.cluster.layout();
+        let all = layout.current.partitions();
+        if background.sync.was_asked_to_recount() && !layout.is_empty() {
+            report.begin(node.env.now(), all as u64);
+            report.notes(Vec::new());
+            *self.next.lock() = Some((0, 0));
+        }
+        let under_way = *self.next.lock();
+        let Some((partition, mut wrong)) = under_way else { return Ok(Next::After(IDLE)) };
+        match correct(background, Partition(partition)).await {
+            Ok(found) => wrong += found,
+            Err(error) => {
+                tracing::error!(partition, %error, "cannot recount a partition; continuing with the next");
+                report.error(node.env.now(), &error);
+            }
+        }
+        let done = usize::from(partition) + 1;
+        report.progress(done as u64, all as u64);
+        report.count(1, 0);
+        let next = partition.checked_add(1).filter(|_| done < all);
+        *self.next.lock() = next.map(|next| (next, wrong));
+        if next.is_none() {
+            tracing::info!(wrong, "recount of fingerprints and counters finished");
+            report.notes(vec![format!("corrected {wrong} fingerprints and counters")]);
+        }
+        Ok(Next::Again)
+    }
+}
+
+/// Puts a partition's sums right; says how many were wrong.
+async fn correct(background: &Arc<Background>, partition: Partition) -> Result<usize, WorkerError> {
+    let node = &background.node;
+    // Not while the partition is being forgotten.
+    let _alone = background.sync.lock(partition).await;
+    if !node.control.is_member(partition) {
+        return Ok(0);
+    }
+    let correction =
+        reading(node, move |node| recount::recount(&*node.rows.engine.snapshot(), partition.0)).await?;
+    let wrong = correction.len();
+    if wrong > 0 {
+        tracing::warn!(partition = partition.0, wrong, "correcting wrong fingerprints or counters");
+        node.rows.plane()?.commit.submit(Job::correct(correction)).await?;
+    }
+    Ok(wrong)
+}

@@ -1,0 +1,542 @@
+//! The "block resync" worker: processes the queue of blocks to check. It fetches missing blocks and releases unreferenced ones.
+//!
+//! - A block with a live reference in a partition of this node, but no intact local copy, is fetched from the nearest node that has
+//!   one. The local copy is read to check it. Within a batch, the blocks with the fewest remaining copies come first.
+//! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`), except for those at risk.
+//! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
+//! - Nothing is fetched for partitions that this node does not replicate.
+//!
+//! Failures are retried indefinitely with a backoff per block, and an entry stays queued until it is done. The worker reads the queue
+//! repeatedly, in batches and in partition order. Apart from the queue, it only remembers the backoffs and which entries are waiting
+//! for their grace period.
+
+use super::pull::reading;
+use super::read_ahead::Source;
+use super::resync_queue::{Action, Page, Task, read_page};
+use crate::blocks::{BlockError, Location};
+use crate::commit::Job;
+use crate::limits::MAX_STORED_BLOCK;
+use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::node::Node;
+use crate::tables::queue::{self, Entry};
+use crate::tables::stored::Stored;
+use crate::workers::background::BLOCK_RESYNC;
+use crate::workers::disks::block_copies::{self, give_up, release, store, tidy};
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use hayloft_common::block;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::limits::MAX_BLOCK_SIZE;
+use hayloft_common::schema::{TableId, place_of_block};
+use hayloft_common::throttle::BandwidthLimiter;
+use hayloft_proto::body::Body;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::fanout::{self, FanoutError};
+use hayloft_proto::message::block::{GetBlock, ReportBlock};
+use hayloft_proto::message::operate::BlockErrorInfo;
+use hayloft_proto::message::sync::HaveBlocks;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+
+/// Woken by this name when a block is queued.
+pub const NAME: &str = BLOCK_RESYNC;
+/// Between two passes over the queue; woken, it starts no earlier than the shorter one after the last.
+const IDLE: Duration = Duration::from_secs(5);
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+/// Blocks released at once: mostly they wait for one another's sync.
+const RELEASES: usize = 256;
+/// Entries known to wait for their time of grace.
+const MAX_WAITING: usize = 300_000;
+/// Fetches are weighed in units of this many bytes, blocks of unknown size as if they had the usual one.
+const FETCH_UNIT_BYTES: u64 = 16 << 10;
+const ASK_DEADLINE: Duration = Duration::from_secs(10);
+/// Longest time for one block: all sources asked in turn, and a slow line.
+const FETCH_DEADLINE: Duration = Duration::from_mins(2);
+/// How long blocks are fetched in the order of the others' disks before the queue has its turn again.
+const IN_ORDER: Duration = Duration::from_secs(10);
+/// Blocks that have come wait for the disk, to share its syncs: so many times what may be on its way.
+const STORING: usize = 8;
+/// A put that was given up has come to its end after this long.
+const STRAY_AGE: Duration = Duration::from_mins(1);
+
+/// The worker.
+#[derive(Default)]
+pub struct Resync(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Where the pass goes on; none: at the start.
+    from: Option<Vec<u8>>,
+    /// When the earliest of the entries passed over in this pass is due, as a pause from when it was read.
+    soonest: Option<Duration>,
+    seen: u64,
+    /// Blocks without live reference, and when they were queued: they need no second look before their time.
+    waiting: BTreeMap<Hash, u64>,
+    bandwidth: BandwidthLimiter,
+    /// Usual length of a block, for those whose length is unknown.
+    usual: u64,
+    /// The nodes that read ahead for this one.
+    sources: Vec<Source>,
+    /// Whether the others were asked to read ahead in this pass over the queue.
+    has_read_ahead: bool,
+}
+
+impl Worker for Resync {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        if node.rows.plane().is_err() {
+            return Ok(Next::After(IDLE));
+        }
+        let page = self.read_page(background).await?;
+        self.tidy_queue(background, &page).await?;
+        let (next, ended) = self.take_in(&page, report);
+        let reads_ahead = self.reads_ahead(node, &page);
+        self.work_off(background, page.tasks, reads_ahead, report).await?;
+        if reads_ahead {
+            self.fetch_in_order(background, report).await?;
+            return Ok(Next::Again);
+        }
+        if ended {
+            self.0.lock().has_read_ahead = false;
+            self.tidy_strays(background, report).await;
+            tokio::time::sleep(MIN_PAUSE).await;
+        }
+        Ok(next)
+    }
+}
+
+impl Resync {
+    async fn read_page(&self, background: &Arc<Background>) -> Result<Page, WorkerError> {
+        let node = &background.node;
+        let (from, waiting) = {
+            let mut state = self.0.lock();
+            (state.from.clone(), std::mem::take(&mut state.waiting))
+        };
+        let (now, now_ms) = (node.env.now(), node.env.wall_millis());
+        let tables = node.rows.plane()?.tables;
+        let this = background.clone();
+        let read = reading(node, move |_| {
+            let page = read_page(&this, tables, from, &waiting, now, now_ms);
+            page.map(|page| (page, waiting))
+        });
+        let (page, mut waiting) = read.await?;
+        for task in &page.tasks {
+            waiting.remove(&task.block);
+        }
+        for (block, queued_ms) in &page.waiting {
+            if waiting.len() < MAX_WAITING {
+                waiting.insert(*block, *queued_ms);
+            }
+        }
+        self.0.lock().waiting = waiting;
+        Ok(page)
+    }
+
+    /// Sees to entries that can't be used as they are.
+    async fn tidy_queue(&self, background: &Arc<Background>, page: &Page) -> Result<(), WorkerError> {
+        let node = &background.node;
+        if !page.damaged.is_empty() {
+            let entries = page.damaged.len();
+            tracing::error!(entries, "dropping corrupt resync queue entries; scanning all blocks instead");
+            super::block_scan::start(background).await?;
+            node.rows.plane()?.commit.submit(Job::entries(queue::done(page.damaged.iter().cloned()))).await?;
+        }
+        Ok(background.check_blocks(&page.misdated).await?)
+    }
+
+    /// Takes in how far the pass is; says when it goes on, and whether it is at its end.
+    fn take_in(&self, page: &Page, report: &Report) -> (Next, bool) {
+        let mut state = self.0.lock();
+        state.seen += page.seen;
+        state.soonest = [state.soonest, page.soonest].into_iter().flatten().min();
+        state.from.clone_from(&page.next);
+        if page.next.is_some() {
+            return (Next::Again, false);
+        }
+        report.queue(state.seen);
+        state.seen = 0;
+        let soonest = state.soonest.take().unwrap_or(IDLE).clamp(MIN_PAUSE, IDLE);
+        (if page.tasks.is_empty() { Next::After(soonest) } else { Next::Again }, true)
+    }
+
+    /// Whether the others read ahead for this node. That begins if the page has much to fetch; what it leaves is fetched as it comes.
+    fn reads_ahead(&self, node: &Node, page: &Page) -> bool {
+        let mut state = self.0.lock();
+        if !state.has_read_ahead {
+            state.sources = Source::of(node, &page.tasks);
+            state.has_read_ahead = !state.sources.is_empty();
+        }
+        !state.sources.is_empty()
+    }
+
+    /// Fetches for a while what the others have read ahead, while they read on.
+    async fn fetch_in_order(&self, background: &Arc<Background>, report: &Report) -> Result<(), WorkerError> {
+        let node = &background.node;
+        let until = node.env.now() + IN_ORDER;
+        let mut sources = std::mem::take(&mut self.0.lock().sources);
+        // One stream over all stretches: the disk here would stand idle between two.
+        let (read, mut stretches) = mpsc::channel::<Vec<Task>>(1);
+        let read_on = async move {
+            while !sources.is_empty()
+                && let Ok(place) = read.reserve().await
+                && node.env.now() < until
+            {
+                let tasks =
+                    futures::future::join_all(sources.iter_mut().map(|source| source.read_on(node))).await;
+                place.send(tasks.into_iter().flatten().collect());
+                sources.retain(|source| !source.is_over());
+            }
+            sources
+        };
+        let tasks = stream::poll_fn(move |cx| stretches.poll_recv(cx)).flat_map(stream::iter).boxed();
+        let (sources, finished) = tokio::join!(read_on, self.fetch_all(background, tasks, report));
+        finish(node, &finished).await?;
+        let mut state = self.0.lock();
+        if sources.is_empty() {
+            // A whole pass follows, for what is left.
+            (state.from, state.seen) = (None, 0);
+        } else {
+            state.sources = sources;
+        }
+        Ok(())
+    }
+
+    /// With `at_risk_only`, blocks that all others have stay queued.
+    async fn work_off(
+        &self,
+        background: &Arc<Background>,
+        tasks: Vec<Task>,
+        at_risk_only: bool,
+        report: &Report,
+    ) -> Result<(), WorkerError> {
+        let node = &background.node;
+        let (mut fetches, mut others) = (Vec::new(), Vec::new());
+        for task in tasks {
+            if matches!(task.action, Action::Fetch(_)) { &mut fetches } else { &mut others }.push(task);
+        }
+        // Releasing waits for syncs, fetching for the network: side by side.
+        let (fetched, other) = tokio::join!(
+            async {
+                let ranked = rank(background, fetches, at_risk_only, report).await;
+                self.fetch_all(background, stream::iter(ranked).boxed(), report).await
+            },
+            self.do_others(background, others, report)
+        );
+        let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
+        finish(node, &finished).await
+    }
+
+    async fn do_others(
+        &self,
+        background: &Arc<Background>,
+        tasks: Vec<Task>,
+        report: &Report,
+    ) -> Vec<(Bytes, Entry)> {
+        let node = &background.node;
+        let done = stream::iter(tasks).map(async |task| {
+            let done = match task.action {
+                Action::Check(location) => self.check(background, task.block, location, report).await,
+                Action::Release { regardless } => {
+                    let done = release(node, task.block, regardless).await;
+                    report.count(u64::from(matches!(done, Ok(true))), 0);
+                    done
+                }
+                Action::Finished | Action::Fetch(_) => Ok(true),
+            };
+            note(background, report, task, done)
+        });
+        done.buffer_unordered(RELEASES).filter_map(std::future::ready).collect().await
+    }
+
+    /// Whether the copy here is good. One that is bad is given up and queued to be fetched; one that the disk fails to
+    /// read, though it reads others, is replaced, and stays as long as there is no other.
+    async fn check(
+        &self,
+        background: &Arc<Background>,
+        block: Hash,
+        location: Location,
+        report: &Report,
+    ) -> Result<bool, WorkerError> {
+        let node = &background.node;
+        match node.blocks.store.get(&block, &location).await {
+            Ok(_) => Ok(true),
+            // The disk failed just now: the next pass fetches the block.
+            Err(_) if !node.blocks.store.is_readable(&location) => Ok(false),
+            Err(error) if error.is_lost_copy() => {
+                give_up(background, block, &location, &error).await?;
+                Ok(false)
+            }
+            Err(BlockError::Io { .. }) => self.fetch(background, block, Some(location), None, report).await,
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn fetch_all(
+        &self,
+        background: &Arc<Background>,
+        tasks: BoxStream<'_, Task>,
+        report: &Report,
+    ) -> Vec<(Bytes, Entry)> {
+        // As many bytes at once as `resync_parallel` full blocks have: of small blocks more, so that neither the way to
+        // the other node nor the syncs here bound the rate.
+        let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
+        let most = room as usize;
+        let (line, memory) = (&Semaphore::new(most), &Semaphore::new(STORING * most));
+        // No task is taken before there is memory for it: so nobody reads further ahead than is fetched.
+        let admitted = tasks.filter_map(|task| async move {
+            let Action::Fetch(len) = task.action else { return None };
+            let expected = len.map_or_else(|| self.usual(), u64::from).clamp(FETCH_UNIT_BYTES, 1 << 20);
+            let units = (expected / FETCH_UNIT_BYTES) as u32;
+            Some((task, units, memory.acquire_many(units).await.ok()?))
+        });
+        let done = admitted.map(|(task, units, memory)| async move {
+            let permits = (line.acquire_many(units).await.ok()?, memory);
+            self.wait_for_bandwidth(background).await;
+            let fetched = tokio::time::timeout(
+                FETCH_DEADLINE,
+                self.fetch(background, task.block, None, Some(permits), report),
+            )
+            .await;
+            let done =
+                fetched.unwrap_or_else(|_| Err(WorkerError::Other("timed out fetching the block".into())));
+            note(background, report, task, done)
+        });
+        done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
+    }
+
+    /// `permits`: for the line, held until the block has come, and for memory, until it is on a disk.
+    async fn fetch(
+        &self,
+        background: &Arc<Background>,
+        wanted: Hash,
+        unreadable: Option<Location>,
+        permits: Option<(SemaphorePermit<'_>, SemaphorePermit<'_>)>,
+        report: &Report,
+    ) -> Result<bool, WorkerError> {
+        let node = &background.node;
+        let check = |(): &(), envelope: Bytes| match block::open(&envelope, &wanted, MAX_BLOCK_SIZE) {
+            Ok(_) => Ok(envelope),
+            Err(error) => {
+                Err(RpcError::remote(RemoteCode::Corrupt, format!("received a corrupt copy: {error}")))
+            }
+        };
+        let message = GetBlock { block: wanted };
+        let found = fanout::any_other(
+            &node.control.cluster,
+            place_of_block(&wanted),
+            message,
+            MAX_STORED_BLOCK,
+            check,
+        )
+        .await;
+        let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
+        let len = found.value.len() as u64;
+        self.use_bandwidth(background, len);
+        let (line, memory) = permits.unzip();
+        drop(line);
+        if !found.bad.is_empty() {
+            tell_of_bad_copies(node, wanted, found.bad);
+        }
+        let stored = store(background, wanted, found.value, unreadable, memory).await?;
+        report.count(u64::from(stored > 0), stored);
+        background.block_work.fetched.note(node.env.now());
+        Ok(true)
+    }
+
+    fn usual(&self) -> u64 {
+        self.0.lock().usual
+    }
+
+    async fn wait_for_bandwidth(&self, background: &Arc<Background>) {
+        let node = &background.node;
+        if background.settings.resync_bandwidth.is_none() {
+            return;
+        }
+        loop {
+            let wait = self.0.lock().bandwidth.delay(node.env.now());
+            if wait.is_zero() {
+                return;
+            }
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    /// Accounts for fetched bytes, which delay the next fetch if `resync_bandwidth` is set.
+    fn use_bandwidth(&self, background: &Arc<Background>, bytes: u64) {
+        let node = &background.node;
+        let mut state = self.0.lock();
+        state.usual = (state.usual * 7 + bytes) / 8;
+        if let Some(rate) = background.settings.resync_bandwidth {
+            state.bandwidth.record(node.env.now(), bytes, rate);
+        }
+    }
+
+    /// Frees what puts that came to nothing have left.
+    async fn tidy_strays(&self, background: &Arc<Background>, report: &Report) {
+        let node = &background.node;
+        let Some(until) = node.env.now().checked_sub(STRAY_AGE) else { return };
+        for stray in background.block_work.take_strays(until) {
+            if let Err(error) = tidy(node, &stray).await {
+                // A scan of the disks finds it.
+                report.error(node.env.now(), &error);
+            }
+        }
+    }
+}
+
+/// Takes entries off the queue.
+async fn finish(node: &Node, finished: &[(Bytes, Entry)]) -> Result<(), WorkerError> {
+    for chunk in finished.chunks(1024) {
+        node.rows.plane()?.commit.submit(Job::done(chunk.to_vec())).await?;
+    }
+    Ok(())
+}
+
+/// Notes what became of a task: an entry that is done, or trouble.
+fn note(
+    background: &Arc<Background>,
+    report: &Report,
+    task: Task,
+    done: Result<bool, WorkerError>,
+) -> Option<(Bytes, Entry)> {
+    let node = &background.node;
+    match done {
+        Ok(done) => {
+            background.block_work.clear(&task.block);
+            done.then_some((task.key, task.entry))
+        }
+        Err(error) => {
+            let lost = matches!(&error, WorkerError::NoCopyElsewhere);
+            report.error(node.env.now(), &error);
+            background.block_work.fail(task.block, &error, lost, node.env.now(), node.env.random_u64());
+            None
+        }
+    }
+}
+
+fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &FanoutError) -> WorkerError {
+    if let FanoutError::NoQuorum { errors, .. } = error {
+        let has_none = |node: &NodeId| errors.iter().any(|(from, e)| from == node && e.is_bad_copy());
+        if holders(node, &wanted).iter().all(has_none) {
+            return WorkerError::NoCopyElsewhere;
+        }
+    }
+    WorkerError::Other(error.to_string())
+}
+
+fn tell_of_bad_copies(node: &Arc<Node>, block: Hash, bad: Vec<NodeId>) {
+    let cluster = node.control.cluster.clone();
+    node.env.spawn("report bad copies", async move {
+        for holder in bad {
+            let told = cluster.call(holder, &ReportBlock { block }, Body::empty(), ASK_DEADLINE).await;
+            if let Err(error) = told {
+                tracing::debug!(%block, %error, "cannot report a corrupt copy to its node");
+            }
+        }
+    });
+}
+
+/// The other nodes that should hold a block.
+fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
+    let layout = node.control.cluster.layout();
+    let sets = layout.write_sets(layout.partition_of(&place_of_block(block))).unwrap_or_default();
+    sets.into_iter().flatten().filter(|holder| *holder != node.id).collect()
+}
+
+/// Puts the tasks in order of how many other nodes have the block: fewest first. Those that no other node has fail.
+async fn rank(
+    background: &Arc<Background>,
+    tasks: Vec<Task>,
+    at_risk_only: bool,
+    report: &Report,
+) -> Vec<Task> {
+    let node = &background.node;
+    if tasks.len() < 2 {
+        return tasks;
+    }
+    let mut asked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    let mut holders_of = Vec::with_capacity(tasks.len());
+    for (i, task) in tasks.iter().enumerate() {
+        let holders = holders(node, &task.block);
+        for holder in &holders {
+            asked.entry(*holder).or_default().push(i);
+        }
+        holders_of.push(holders.len());
+    }
+    let calls = asked.into_iter().map(async |(holder, which)| {
+        let blocks = which.iter().map(|i| tasks[*i].block).collect();
+        let answer =
+            node.control.cluster.call(holder, &HaveBlocks { blocks }, Body::empty(), ASK_DEADLINE).await;
+        if let Err(RpcError::StaleEpoch { layout }) = &answer {
+            node.control.cluster.learn_encoded(layout).await;
+        }
+        (which, answer.map(|(reply, _)| reply.have).unwrap_or_default())
+    });
+    let answers = futures::future::join_all(calls).await;
+    // Of each block: how many answered, and how many have it.
+    let mut counts = vec![(0, 0); tasks.len()];
+    for (which, have) in answers {
+        for (i, have) in which.into_iter().zip(have) {
+            counts[i].0 += 1;
+            counts[i].1 += usize::from(have);
+        }
+    }
+    let mut ranked = Vec::with_capacity(tasks.len());
+    for ((task, (answered, have)), holders) in tasks.into_iter().zip(counts).zip(holders_of) {
+        if answered == holders && have == 0 {
+            note(background, report, task, Err(WorkerError::NoCopyElsewhere));
+        } else if !at_risk_only || have < answered {
+            ranked.push((have, task));
+        }
+    }
+    ranked.sort_by_key(|(have, _)| *have);
+    ranked.into_iter().map(|(_, task)| task).collect()
+}
+
+/// Blocks that failed when they were tried last.
+pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>, WorkerError> {
+    let node = &background.node;
+    let (troubles, now) = (background.block_work.troubles(), node.env.now());
+    let tables = node.rows.plane()?.tables;
+    reading(node, move |node| {
+        let view = node.rows.engine.snapshot();
+        let info = |(block, trouble): (Hash, crate::workers::disks::block_state::Trouble)| {
+            let mut references = 0;
+            let range = KeyRange::prefix(tables.key(block.as_bytes(), &[]).base());
+            view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
+                let live = Stored::parse(TableId::BlockRef, key, value).is_ok_and(|stored| stored.live);
+                references += u64::from(live);
+                Step::Next
+            })?;
+            Ok(BlockErrorInfo {
+                block,
+                references,
+                errors: u64::from(trouble.errors),
+                last_error: trouble.last_error,
+                last_try_secs_ago: now.saturating_sub(trouble.last_try).as_secs(),
+                next_try_in_secs: trouble.next_try.saturating_sub(now).as_secs(),
+            })
+        };
+        troubles.into_iter().map(info).collect()
+    })
+    .await
+}
+
+/// Sees to these blocks now, whether they failed before or not.
+pub async fn retry(background: &Arc<Background>, blocks: &[Hash]) -> Result<(), WorkerError> {
+    let node = &background.node;
+    background.block_work.retry(&blocks.iter().copied().collect());
+    let wanted = block_copies::not_queued(node, blocks.to_vec()).await?;
+    background.check_blocks(&wanted).await?;
+    background.workers.wake(NAME);
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Reads the resync queue: selects the blocks that are due, and decides what to do with each.
+
+use crate::blocks::Location;
+use crate::meta::{Direction, KeyRange, Space, Step, View};
+use crate::node::Node;
+use crate::tables::queue::{Entry, Kind, Work};
+use crate::tables::stored::Stored;
+use crate::tables::{Overlay, Tables, TablesError};
+use crate::workers::Background;
+use bytes::Bytes;
+use hayloft_common::codec::{self, CodecError};
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::{TableId, place_of_block};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Blocks seen to in one step; as many as one question to another node may name.
+const BATCH: usize = 4096;
+/// Entries read in one step, due or not.
+const SCAN: usize = 32_768;
+
+/// What is to be done about a block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Bytes that it had when it was here.
+    Fetch(Option<u32>),
+    /// Read the copy that should be here.
+    Check(Location),
+    Release {
+        regardless: bool,
+    },
+    /// Nothing.
+    Finished,
+}
+
+pub(super) struct Task {
+    pub(super) key: Bytes,
+    pub(super) entry: Entry,
+    pub(super) block: Hash,
+    pub(super) action: Action,
+}
+
+/// A part of the queue, judged.
+#[derive(Default)]
+pub(super) struct Page {
+    pub(super) tasks: Vec<Task>,
+    /// Where the next page begins.
+    pub(super) next: Option<Vec<u8>>,
+    pub(super) seen: u64,
+    pub(super) soonest: Option<Duration>,
+    /// Without live reference, not due yet.
+    pub(super) waiting: Vec<(Hash, u64)>,
+    /// Dated in the future: the clock was wrong.
+    pub(super) misdated: Vec<Hash>,
+    /// Entries that can't be read.
+    pub(super) damaged: Vec<Bytes>,
+}
+
+impl Page {
+    pub(super) fn wait(&mut self, pause: Duration) {
+        self.soonest = Some(self.soonest.map_or(pause, |before| before.min(pause)));
+    }
+}
+
+/// Reads on from `from` and judges what is due. Blocks its thread.
+pub(super) fn read_page(
+    background: &Background,
+    tables: Tables,
+    from: Option<Vec<u8>>,
+    waiting: &BTreeMap<Hash, u64>,
+    now: Duration,
+    now_ms: u64,
+) -> Result<Page, TablesError> {
+    let view = background.node.rows.engine.snapshot();
+    let mut page = Page::default();
+    let mut entries = Vec::new();
+    let range =
+        KeyRange { from: from.unwrap_or_else(|| Kind::CheckBlock.range().from), ..Kind::CheckBlock.range() };
+    let grace_ms = background.settings.block_grace.as_millis() as u64;
+    view.scan(Space::Queue, &range, Direction::Forward, &mut |key, value| {
+        if entries.len() >= BATCH || page.seen >= SCAN as u64 {
+            page.next = Some(key.to_vec());
+            return Step::Stop;
+        }
+        page.seen += 1;
+        let entry = match codec::decode::<Entry>(value) {
+            Ok(entry) => entry,
+            // A later release takes it up again.
+            Err(CodecError::UnknownFormat { .. }) => return Step::Next,
+            Err(_) => {
+                page.damaged.push(key.clone());
+                return Step::Next;
+            }
+        };
+        let Work::CheckBlock { block } = entry.work else {
+            page.damaged.push(key.clone());
+            return Step::Next;
+        };
+        let pause = background.block_work.not_before(&block).map(|at| at.saturating_sub(now));
+        if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
+            page.wait(pause);
+        } else if entry.queued_ms > now_ms + grace_ms {
+            page.misdated.push(block);
+        } else if let Some(left) = (entry.queued_ms + grace_ms).checked_sub(now_ms).filter(|left| *left > 0)
+            && waiting.get(&block) == Some(&entry.queued_ms)
+        {
+            page.wait(Duration::from_millis(left));
+        } else {
+            entries.push((key.clone(), entry, block));
+        }
+        Step::Next
+    })?;
+    let overlay = Overlay::new(&*view);
+    for (key, entry, block) in entries {
+        let age = now_ms.saturating_sub(entry.queued_ms);
+        if let Some(action) = judge(&background.node, tables, &overlay, &block, age >= grace_ms)? {
+            page.tasks.push(Task { key, entry, block, action });
+        } else {
+            page.wait(Duration::from_millis(grace_ms.saturating_sub(age)).max(Duration::from_secs(1)));
+            page.waiting.push((block, entry.queued_ms));
+        }
+    }
+    Ok(page)
+}
+
+/// What to do about a block; `None`: not yet.
+pub(super) fn judge(
+    node: &Node,
+    tables: Tables,
+    overlay: &Overlay<'_>,
+    block: &Hash,
+    past_grace: bool,
+) -> Result<Option<Action>, TablesError> {
+    if node.control.sabotage.release_early && has_deleted_reference(tables, overlay.view(), block)? {
+        return Ok(Some(Action::Release { regardless: true }));
+    }
+    let layout = node.control.cluster.layout();
+    let partition = layout.partition_of(&place_of_block(block));
+    let held = layout.holds(node.id, partition);
+    if !tables.is_referred(overlay, block)? {
+        // References that are still being fetched may name it.
+        let knows = !held || node.control.is_member(partition);
+        return Ok((past_grace && knows).then_some(Action::Release { regardless: false }));
+    }
+    if !held {
+        return Ok(Some(Action::Finished));
+    }
+    let entry = overlay.get(Space::BlockIndex, block.as_bytes())?;
+    let location = entry.and_then(|entry| Location::decode(&entry).ok());
+    Ok(Some(match location {
+        Some(location) if node.blocks.store.is_readable(&location) => Action::Check(location),
+        lost => Action::Fetch(lost.map(|location| location.len)),
+    }))
+}
+
+pub(super) fn has_deleted_reference(
+    tables: Tables,
+    view: &dyn View,
+    block: &Hash,
+) -> Result<bool, TablesError> {
+    let key = tables.key(block.as_bytes(), &[]);
+    let mut deleted = false;
+    let range = KeyRange::prefix(key.base());
+    view.scan(Space::Table(TableId::BlockRef), &range, Direction::Forward, &mut |key, value| {
+        deleted |= Stored::parse(TableId::BlockRef, key, value).is_ok_and(|stored| !stored.live);
+        if deleted { Step::Stop } else { Step::Next }
+    })?;
+    Ok(deleted)
+}

@@ -1,0 +1,442 @@
+//! The "scrub" worker: reads every block once per `scrub_interval` and verifies its checksum, to detect corruption (bit rot). A corrupt
+//! copy is discarded and fetched from another node. A block file without an index entry is removed.
+//!
+//! Disks are read sequentially, segments first, in bounded steps spread evenly over the interval. A scrub that an operator starts runs
+//! as fast as its throttle allows. Each disk's position is stored in the metadata engine, so a scrub resumes after a restart. An
+//! unresponsive disk is skipped and does not delay the others.
+//!
+//! A scrub ends by starting a block scan, which finds blocks that are in the index but not on disk.
+
+use super::block_scan;
+use super::pull::reading;
+use crate::blocks::format::{plain_hash, record_size};
+use crate::blocks::{DiskId, Location, Place, ScanItem, SegmentUsage};
+use crate::meta::Space;
+use crate::node::Node;
+use crate::rounds::Round;
+use crate::tables::TablesError;
+use crate::workers::disks::block_copies::{entries_in_segment, remove_unnamed, verify};
+use crate::workers::disks::scan_batch::Stretch;
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use hayloft_common::codec::{self, Format};
+use hayloft_common::hash::Hash;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub const NAME: &str = "scrub";
+const IDLE: Duration = Duration::from_secs(30);
+/// Bytes read in one step.
+const STEP_BYTES: u64 = 32 << 20;
+/// How long a disk may take for one step.
+const STEP_PATIENCE: Duration = Duration::from_mins(2);
+/// A disk that took longer is passed over for so long.
+const SKIP_TIME: Duration = Duration::from_mins(10);
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// The worker.
+#[derive(Default)]
+pub struct Scrub(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Disks that did not answer, and until when they are passed over (monotonic).
+    skipped: BTreeMap<DiskId, Duration>,
+    /// What is known live so far of the segment being read on each disk, and what was counted at its start.
+    counting: BTreeMap<DiskId, Counting>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Counting {
+    segment: u32,
+    blocks: u64,
+    bytes: u64,
+    before: SegmentUsage,
+}
+
+/// Where a round is, by disk.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Cursor {
+    disks: BTreeMap<DiskId, Position>,
+}
+
+impl Format for Cursor {
+    const NAME: &'static str = "position of a scrub";
+}
+
+/// What has been read of a disk: segments below `segment` and that one up to `offset`; of the files directories below
+/// `directory` and that one up to the block `after`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Position {
+    segment: u32,
+    offset: u64,
+    /// All segments are done.
+    files: bool,
+    directory: u8,
+    after: Option<Hash>,
+    done: bool,
+    bytes: u64,
+}
+
+/// Begins a round now; one that is under way hurries.
+pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
+    let node = &background.node;
+    let now = node.env.wall_millis();
+    background
+        .block_work
+        .change_round(node, NAME, |round| {
+            round.paused = false;
+            if round.began_ms.is_some() {
+                round.asked = true;
+            } else {
+                round.wanted = Some(now);
+            }
+        })
+        .await?;
+    background.workers.wake(NAME);
+    Ok(())
+}
+
+/// Pauses scrubbing, for as long as it is not resumed; also over restarts.
+pub async fn pause(background: &Arc<Background>, paused: bool) -> Result<(), WorkerError> {
+    let node = &background.node;
+    background.block_work.change_round(node, NAME, |round| round.paused = paused).await?;
+    background.workers.wake(NAME);
+    Ok(())
+}
+
+/// Gives up the present round; the next one begins after the usual time.
+pub async fn cancel(background: &Arc<Background>) -> Result<(), WorkerError> {
+    let node = &background.node;
+    let now = node.env.wall_millis();
+    background
+        .block_work
+        .change_round(node, NAME, |round| {
+            round.wanted = None;
+            if round.began_ms.is_some() {
+                round.began_ms = Some(now);
+                round.finish(now);
+            }
+        })
+        .await
+}
+
+/// What an operator may want to know, by name. Dates in seconds since 1970.
+pub async fn variables(background: &Arc<Background>) -> Result<BTreeMap<String, String>, WorkerError> {
+    let node = &background.node;
+    let round = if node.rows.plane().is_ok() {
+        background.block_work.round(node, NAME).await?
+    } else {
+        Round::default()
+    };
+    let date = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| (ms / 1000).to_string());
+    let interval = background.settings.scrub_interval.as_millis() as u64;
+    let next = round.last.map(|(began, _)| began + interval);
+    Ok(BTreeMap::from([
+        ("scrub-paused".to_owned(), round.paused.to_string()),
+        ("scrub-began".to_owned(), date(round.began_ms)),
+        ("scrub-last-began".to_owned(), date(round.last.map(|(began, _)| began))),
+        ("scrub-last-ended".to_owned(), date(round.last.map(|(_, ended)| ended))),
+        ("scrub-next".to_owned(), date(round.began_ms.or(round.wanted).or(next))),
+        ("scrub-bad-copies".to_owned(), round.faults.to_string()),
+    ]))
+}
+
+impl Worker for Scrub {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn tranquility(&self) -> u32 {
+        4
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        if node.rows.plane().is_err() {
+            return Ok(Next::After(IDLE));
+        }
+        let now = node.env.wall_millis();
+        let mut round = background.block_work.round(node, NAME).await?;
+        if round.paused {
+            report.notes(vec!["paused: run `hayloft repair scrub resume` to continue".into()]);
+            return Ok(Next::After(IDLE));
+        }
+        let interval = background.settings.scrub_interval.as_millis() as u64;
+        if round.began_ms.is_none() {
+            // A date in the future was set by a clock that was wrong.
+            let due = round.last.is_none_or(|(began, _)| began + interval <= now || began > now + DAY_MS);
+            if !due && !round.is_due(now) {
+                return Ok(Next::After(IDLE));
+            }
+            let all = bytes_on_disks(node).await?;
+            round = background
+                .block_work
+                .change_round(node, NAME, |round| {
+                    round.begin(now);
+                    (round.all, round.faults) = (all, 0);
+                    round.clone()
+                })
+                .await?;
+            report.begin(node.env.now(), all);
+        }
+        if round.done > round.all {
+            // Much has come since the round began.
+            round.all = bytes_on_disks(node).await?.max(round.done);
+        }
+        report.progress(round.done, round.all);
+        report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
+        if let Some(pause) = ahead(&round, now, interval) {
+            return Ok(Next::After(pause.min(IDLE)));
+        }
+        self.go_on(background, &round, report).await?;
+        Ok(Next::Again)
+    }
+}
+
+/// How long to wait because the round is ahead of its time. A round that has read `all` is never delayed beyond its interval.
+fn ahead(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
+    let began = round.began_ms.filter(|began| !round.asked && *began <= now_ms)?;
+    // A tenth is kept for what is slower than thought.
+    let due = u128::from(interval_ms) * 9 / 10 * u128::from(round.done) / u128::from(round.all.max(1));
+    let spent = u128::from(now_ms - began);
+    let pause = due.checked_sub(spent).filter(|pause| *pause > 0)?;
+    Some(Duration::from_millis(pause.min(u128::from(DAY_MS)) as u64))
+}
+
+async fn bytes_on_disks(node: &Arc<Node>) -> Result<u64, WorkerError> {
+    let disks = node.blocks.store.stats().await?;
+    Ok(disks.iter().map(|disk| disk.live_bytes + disk.dead_bytes).sum())
+}
+
+/// What one step found on a disk.
+#[derive(Default)]
+struct Found {
+    position: Position,
+    bytes: u64,
+    blocks: u64,
+    /// Of the present segment.
+    live: (u64, u64),
+    /// The segment that was read to its end in this step, if it was.
+    segment_done: Option<u32>,
+    /// Segments in which something could not be read.
+    damaged: BTreeSet<u32>,
+    /// Files that are damaged, and those that no entry names.
+    suspects: Vec<Hash>,
+    unnamed: Vec<Hash>,
+}
+
+impl Scrub {
+    async fn go_on(
+        &self,
+        background: &Arc<Background>,
+        round: &Round,
+        report: &Report,
+    ) -> Result<(), WorkerError> {
+        let node = &background.node;
+        let mut cursor: Cursor = codec::decode(&round.cursor).unwrap_or_default();
+        let now = node.env.now();
+        self.0.lock().skipped.retain(|_, until| *until > now);
+        // The disk of which least has been read goes next.
+        let next = {
+            let state = self.0.lock();
+            let disks = node.blocks.store.disks();
+            let open = disks.iter().filter(|disk| disk.readable && !state.skipped.contains_key(&disk.disk));
+            let positions =
+                open.map(|disk| (disk.disk, cursor.disks.get(&disk.disk).copied().unwrap_or_default()));
+            positions.filter(|(_, position)| !position.done).min_by_key(|(_, position)| position.bytes)
+        };
+        let Some((disk, position)) = next else { return self.finish(background, round).await };
+        let read = reading(node, move |node| read_on(node, disk, position));
+        let Ok(read) = tokio::time::timeout(STEP_PATIENCE, read).await else {
+            self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);
+            return Err(WorkerError::Other(format!("disk {disk} timed out on a read and was skipped")));
+        };
+        let mut found = read?;
+        let live = self.count_live(node, disk, position, &found);
+        // A record of which only zeros are left looks like a hole: it shows by its absence.
+        let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
+        found.damaged.extend(lacks.map(|live| live.segment));
+        let faults = self.see_to(background, disk, &found).await?;
+        if let Some(live) = live {
+            node.blocks.store.set_live(disk, live.segment, live.blocks, live.bytes);
+        }
+        report.count(found.blocks, found.bytes);
+        cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
+        let encoded = codec::encode(&cursor);
+        background
+            .block_work
+            .go_on(node, NAME, round.number, |round| {
+                round.cursor = encoded;
+                round.done += found.bytes;
+                round.faults += faults;
+            })
+            .await
+    }
+
+    async fn finish(&self, background: &Arc<Background>, round: &Round) -> Result<(), WorkerError> {
+        let node = &background.node;
+        if !self.0.lock().skipped.is_empty() {
+            tracing::warn!("the scrub skipped disks that did not respond; check them");
+        }
+        let now = node.env.wall_millis();
+        tracing::info!(bytes = round.done, bad_copies = round.faults, "scrub finished");
+        background.block_work.go_on(node, NAME, round.number, |round| round.finish(now)).await?;
+        block_scan::start(background).await
+    }
+
+    /// Gives up bad copies, removes files that nobody needs; returns how many copies were bad.
+    async fn see_to(
+        &self,
+        background: &Arc<Background>,
+        disk: DiskId,
+        found: &Found,
+    ) -> Result<u64, WorkerError> {
+        let node = &background.node;
+        let mut faults = 0;
+        for segment in &found.damaged {
+            for (block, location) in entries_in_segment(node, disk, *segment).await? {
+                faults += u64::from(verify(background, block, &location).await?);
+            }
+        }
+        for block in &found.suspects {
+            match node.blocks.locate(*block).await? {
+                Some(at) if at.disk == disk && at.place == Place::Plain => {
+                    faults += u64::from(verify(background, *block, &at).await?);
+                }
+                _ => drop(remove_unnamed(node, *block, disk).await),
+            }
+        }
+        for block in &found.unnamed {
+            // A disk that takes no deletions keeps them.
+            if let Err(error) = remove_unnamed(node, *block, disk).await {
+                tracing::debug!(%block, %error, "cannot remove an unindexed block file yet");
+            }
+        }
+        Ok(faults)
+    }
+
+    /// What is live in a segment that was read from end to end while nothing in it was released.
+    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &Found) -> Option<Counting> {
+        let mut state = self.0.lock();
+        if found.position.files && from.files {
+            return None;
+        }
+        let segment = found.segment_done.unwrap_or(found.position.segment);
+        let now = node.blocks.store.segments(disk).get(&segment).copied().unwrap_or_default();
+        let counting = state.counting.entry(disk).or_default();
+        if from.segment != segment || from.offset == 0 {
+            *counting = Counting { segment, before: now, ..Counting::default() };
+        }
+        counting.blocks += found.live.0;
+        counting.bytes += found.live.1;
+        let whole = counting.segment == segment && found.segment_done.is_some() && counting.before == now;
+        (whole && !found.damaged.contains(&segment)).then_some(*counting)
+    }
+}
+
+/// Reads a disk from a position on. Blocks its thread.
+fn read_on(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
+    if position.files { read_files(node, disk, position) } else { read_segment(node, disk, position) }
+}
+
+fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
+    let mut found = Found { position, ..Found::default() };
+    let mut segments =
+        node.blocks.store.segments(disk).into_keys().filter(|segment| *segment >= position.segment);
+    let Some(segment) = segments.next() else {
+        found.position.files = true;
+        return Ok(found);
+    };
+    let offset = if segment == position.segment { position.offset } else { 0 };
+    let Ok(records) = node.blocks.store.scan_segment(disk, segment, offset) else { return Ok(found) };
+    let stretch = Stretch::read(node, records, STEP_BYTES)?;
+    let live_bytes = stretch.live.iter().map(|(_, location)| record_size(location.len as usize)).sum();
+    (found.bytes, found.blocks) = (stretch.bytes, stretch.records);
+    found.live = (stretch.live.len() as u64, live_bytes);
+    found.damaged.extend(stretch.damaged.then_some(segment));
+    found.segment_done = stretch.next.is_none().then_some(segment);
+    (found.position.segment, found.position.offset) =
+        stretch.next.map_or((segment.saturating_add(1), 0), |offset| (segment, offset));
+    Ok(found)
+}
+
+fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
+    let mut found = Found { position, ..Found::default() };
+    while found.bytes < STEP_BYTES && !found.position.done {
+        let Position { directory, after, .. } = found.position;
+        let Ok(files) = node.blocks.store.scan_files_after(disk, directory, after) else { return Ok(found) };
+        let mut ended = true;
+        for item in files {
+            if found.bytes >= STEP_BYTES {
+                ended = false;
+                break;
+            }
+            found.read_file(node, disk, item)?;
+        }
+        if ended {
+            found.position.after = None;
+            match directory.checked_add(1) {
+                Some(next) => found.position.directory = next,
+                None => found.position.done = true,
+            }
+        }
+    }
+    Ok(found)
+}
+
+impl Found {
+    fn read_file(&mut self, node: &Node, disk: DiskId, item: ScanItem) -> Result<(), TablesError> {
+        match item {
+            ScanItem::Block { hash, location } => {
+                self.bytes += u64::from(location.len);
+                self.blocks += 1;
+                if !entry(node, &hash)?.is_some_and(|at| at.disk == disk && at.place == Place::Plain) {
+                    self.unnamed.push(hash);
+                }
+                self.position.after = Some(hash);
+            }
+            ScanItem::Damaged { path, bytes, .. } => {
+                self.bytes += bytes;
+                if let Some(hash) = path.rsplit('/').next().and_then(plain_hash) {
+                    self.suspects.push(hash);
+                    self.position.after = Some(hash);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn entry(node: &Node, block: &Hash) -> Result<Option<Location>, TablesError> {
+    let entry = node.rows.engine.get(Space::BlockIndex, block.as_bytes())?;
+    Ok(entry.and_then(|entry| Location::decode(&entry).ok()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_keep_their_form() {
+        crate::forms::check::<Cursor>();
+    }
+
+    #[test]
+    fn a_round_takes_its_interval_and_no_longer() {
+        let pause = |done, all, now| {
+            ahead(&Round { began_ms: Some(1_000), done, all, ..Round::default() }, now, 1_000)
+        };
+        assert_eq!(pause(50, 100, 1_000), Some(Duration::from_millis(450)));
+        assert_eq!(pause(50, 100, 1_450), None);
+        assert_eq!(pause(100, 100, 1_000), Some(Duration::from_millis(900)));
+        assert_eq!(pause(0, 0, 1_000), None);
+        assert_eq!(pause(100, 100, 0), None, "the clock was set back");
+        assert_eq!(
+            ahead(&Round { asked: true, began_ms: Some(0), done: 1, all: 1, ..Round::default() }, 0, 9),
+            None
+        );
+    }
+}

@@ -1,0 +1,75 @@
+//! The "verify" worker: a read-only consistency check of everything on this node. It reports rows, references and blocks that are
+//! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings.
+//!
+//! A finding is *pending* if queued work will resolve it, and *wrong* otherwise. Concurrent writes can cause transient mismatches, so
+//! each one is checked again before it is counted. Checks that involve several nodes, such as whether replicas are equal, are run only
+//! by the first node of the partition's replica set, so that each finding is counted once.
+//!
+//! `rows` reads a page of a partition, `ask` queries other nodes, and `disks` compares the index with the disks.
+
+mod ask;
+mod disks;
+mod findings;
+mod rows;
+
+pub use findings::Verification;
+
+use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use findings::{Cursor, Found};
+use hayloft_common::layout::Partition;
+use hayloft_common::schema::TableId;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NAME: &str = "verify";
+
+/// Begins a verification of this node, in place of one that runs.
+pub fn start(background: &Arc<Background>) {
+    let node = &background.node;
+    let layout = node.control.cluster.layout();
+    let all = 0..(1u32 << layout.current.bits);
+    let partitions = all.map(|p| Partition(p as u16)).filter(|p| layout.holds(node.id, *p)).collect();
+    background.verification.begin(partitions);
+    background.workers.wake(NAME);
+}
+
+/// The worker.
+pub struct Verify;
+
+impl Worker for Verify {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
+        let node = &background.node;
+        let Some(cursor) = background.verification.cursor() else {
+            return Ok(Next::After(Duration::from_hours(1)));
+        };
+        let mut found = Found::default();
+        let next = if let Some(&partition) = cursor.partitions.get(cursor.at) {
+            let from = cursor.from.clone();
+            let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
+            let next = page.next.clone();
+            ask::claims(node, page, &background.block_work.lost(), &mut found).await?;
+            let table_done = next.is_none();
+            let table = if table_done { cursor.table + 1 } else { cursor.table };
+            if table == TableId::ALL.len() {
+                rows::sums(node, partition, &mut found).await?;
+                ask::replicas(node, partition, &mut found).await?;
+                Some(Cursor { at: cursor.at + 1, table: 0, from: None, ..cursor.clone() })
+            } else {
+                Some(Cursor { table, from: next, ..cursor.clone() })
+            }
+        } else {
+            disks::index(node, &mut found).await?;
+            disks::files(node, &mut found).await?;
+            disks::queue(node, &mut found).await?;
+            None
+        };
+        report.progress(cursor.at as u64, cursor.partitions.len() as u64 + 1);
+        report.count(found.rows, 0);
+        background.verification.add(cursor.round, found, next);
+        Ok(Next::Again)
+    }
+}
