@@ -325,7 +325,7 @@ mod tests {
         newer[4] = 2;
         seal(&mut newer);
         let error = RecordHeader::decode(&newer, DiskId(7), place).unwrap_err();
-        assert!(error.to_string().contains("format 2 is not known"), "{error}");
+        assert!(error.to_string().contains("format 2 is not supported"), "{error}");
     }
 
     proptest! {
