@@ -34,7 +34,7 @@ use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsRe
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use hayloft_common::cas::{
-    self, Accept, Answer, Condition, End, Governed, Mark, Next, Prepared, Proposer, Sets, Stamped as _, Try,
+    self, Accept, Answer, CasRow, Condition, End, Mark, Next, Prepared, Proposer, Sets, Stamped as _, Try,
     Wanted,
 };
 use hayloft_common::env::BackOff;
@@ -95,7 +95,7 @@ impl Tried {
     /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<Try>, rows: &[RowBytes]) -> Option<Self> {
-        let taken = |(row, tried): (&RowBytes, &Try)| cas::governs(row.table) && !tried.is_nowhere();
+        let taken = |(row, tried): (&RowBytes, &Try)| cas::supports_cas(row.table) && !tried.is_nowhere();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(taken).then(|| Self { stamp, companions: companions(), what })
     }
@@ -114,7 +114,7 @@ pub struct Operation {
     clock: HybridClock,
     read: ReadRow,
     wanted: Wanted,
-    proposer: Proposer<Governed>,
+    proposer: Proposer<CasRow>,
     /// The layout epoch of the current attempt.
     epoch: u64,
     nodes: Vec<NodeId>,
@@ -158,7 +158,7 @@ impl Operation {
     }
 
     /// The row as a quorum holds it, tombstones included. Valid once a prepare phase has completed.
-    pub fn row(&self) -> Option<&Governed> {
+    pub fn row(&self) -> Option<&CasRow> {
         self.proposer.row()
     }
 
@@ -212,7 +212,7 @@ impl Operation {
     /// which replicas merge. Returns [`Found::Row`] if another write intervened.
     pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, CasError> {
         self.begin();
-        let first = rows.first().map(|row| Governed::decode(row.table, &row.bytes));
+        let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
             Some(Ok(Some(row))) if row.stamp() == self.stamp() => {}
             Some(Err(error)) => return Err(self.failed(Why::Row(error.to_string()))),
@@ -343,7 +343,7 @@ impl Operation {
                     break;
                 };
                 let answer = result.and_then(|(reply, _)| {
-                    let row = reply.row.map(|row| Governed::decode(self.read.table, &row)).transpose();
+                    let row = reply.row.map(|row| CasRow::decode(self.read.table, &row)).transpose();
                     let row = row.map_err(|e| RpcError::internal(e.to_string()))?.flatten();
                     along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
                     Ok(Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage })
@@ -510,14 +510,14 @@ fn nodes(sets: &Sets) -> Vec<NodeId> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     pub end: End,
-    pub row: Option<Governed>,
+    pub row: Option<CasRow>,
 }
 
 /// Runs a complete conditional write. `judge` evaluates the condition on the current row, and `make` builds the new rows for a given
 /// stamp (see [`Operation::write`]).
 pub async fn compare_and_set(
     mut operation: Operation,
-    judge: impl Fn(Option<&Governed>) -> Condition,
+    judge: impl Fn(Option<&CasRow>) -> Condition,
     make: impl Fn(Stamp) -> Vec<RowBytes>,
 ) -> Result<Outcome, CasError> {
     let mut found = operation.prepare().await?;
@@ -538,7 +538,7 @@ pub async fn look(
     cluster: &Arc<Cluster>,
     clock: &HybridClock,
     read: ReadRow,
-) -> Result<Option<Governed>, CasError> {
+) -> Result<Option<CasRow>, CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Never, None);
     let mut found = operation.prepare().await?;
     while found == Found::Row {

@@ -4,7 +4,7 @@
 use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::cas::{Acceptor, Condition, End, Governed, Prepared, Stamped as _, Standing, Wanted};
+use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, Stamped as _, Standing, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
 use hayloft_common::env::Env;
@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex};
 /// One row, as a storage node keeps it.
 #[derive(Default)]
 struct State {
-    row: Option<Governed>,
+    row: Option<CasRow>,
     direct: bool,
     acceptor: Acceptor,
     /// Refuses everything.
@@ -51,7 +51,7 @@ impl State {
         self.row.as_ref().map_or(nothing, |row| Standing::Row(row.stamp()))
     }
 
-    fn store(&mut self, row: Governed) {
+    fn store(&mut self, row: CasRow) {
         (self.row, self.direct) = (Some(row), true);
     }
 
@@ -69,8 +69,8 @@ impl State {
     }
 
     fn put(&mut self, row: &RowBytes) -> RowOutcome {
-        let row = Governed::decode(row.table, &row.bytes).unwrap().unwrap();
-        let Governed::Alias(alias) = &row else { panic!("an alias") };
+        let row = CasRow::decode(row.table, &row.bytes).unwrap().unwrap();
+        let CasRow::Alias(alias) = &row else { panic!("an alias") };
         if self.outdated.is_some_and(|prefix| alias.name.starts_with(prefix)) {
             return RowOutcome::Outdated(Stamp { micros: 1 << 40, writer: 2 });
         }
@@ -120,7 +120,7 @@ impl Handler for Node {
                     let AcceptRow { ballot, base, lineage, rows } = read(&call, state)?;
                     let reply = state.acceptor.accept(ballot, base, &lineage, state.standing());
                     if reply == hayloft_common::cas::AcceptReply::Accepted {
-                        state.store(Governed::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
+                        state.store(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
                     }
                     encode(&reply)
                 }
@@ -182,11 +182,11 @@ async fn world() -> World {
     World { cluster, nodes, clock: HybridClock::new(env) }
 }
 
-fn alias(name: &str, stamp: Stamp, n: u8) -> Governed {
-    Governed::Alias(AliasRow { name: name.into(), target: Lww::new(stamp, Some(BucketId([n; 16]))) })
+fn alias(name: &str, stamp: Stamp, n: u8) -> CasRow {
+    CasRow::Alias(AliasRow { name: name.into(), target: Lww::new(stamp, Some(BucketId([n; 16]))) })
 }
 
-fn bytes(row: &Governed) -> RowBytes {
+fn bytes(row: &CasRow) -> RowBytes {
     RowBytes { table: TableId::Alias, bytes: row.encode() }
 }
 
@@ -201,7 +201,7 @@ impl World {
     }
 
     async fn create(&self, n: u8) -> cas::Outcome {
-        let judge = |row: Option<&Governed>| match row {
+        let judge = |row: Option<&CasRow>| match row {
             None => Condition::Holds,
             Some(_) => Condition::Fails,
         };
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Nodes that hold this row.
-    fn holders(&self, row: &Governed) -> Vec<usize> {
+    fn holders(&self, row: &CasRow) -> Vec<usize> {
         (1..=6).filter(|n| self.nodes[n - 1].with(|state| state.row.as_ref() == Some(row))).collect()
     }
 

@@ -4,7 +4,7 @@
 use crate::cluster_support::{
     TestCluster, block_on, deleted, hasty, keys, meanwhile, object_of, row_bytes, until, version,
 };
-use hayloft_common::cas::{Condition, End, Governed, Wanted};
+use hayloft_common::cas::{CasRow, Condition, End, Wanted};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
@@ -40,8 +40,8 @@ fn number(n: u64, stamp: Stamp) -> Vec<RowBytes> {
     vec![row_bytes(&ObjectRow { stamp, state: ObjectState::Live(version), ..deleted(KEY, 0) })]
 }
 
-fn value(row: Option<&Governed>) -> Option<u64> {
-    row.and_then(Governed::etag).map(|etag| etag.parse().unwrap())
+fn value(row: Option<&CasRow>) -> Option<u64> {
+    row.and_then(CasRow::etag).map(|etag| etag.parse().unwrap())
 }
 
 fn operation(cluster: &Arc<Cluster>, wanted: Wanted) -> Operation {
@@ -49,7 +49,7 @@ fn operation(cluster: &Arc<Cluster>, wanted: Wanted) -> Operation {
 }
 
 async fn create(cluster: &Arc<Cluster>, n: u64) -> cas::Outcome {
-    let judge = |row: Option<&Governed>| match value(row) {
+    let judge = |row: Option<&CasRow>| match value(row) {
         None => Condition::Holds,
         Some(_) => Condition::Fails,
     };
@@ -59,7 +59,7 @@ async fn create(cluster: &Arc<Cluster>, n: u64) -> cas::Outcome {
 
 /// What is there, linearizably.
 async fn read(cluster: &Arc<Cluster>) -> Option<u64> {
-    let never = |_: Option<&Governed>| Condition::Fails;
+    let never = |_: Option<&CasRow>| Condition::Fails;
     let done = cas::compare_and_set(operation(cluster, Wanted::Never), never, |_| vec![]).await.unwrap();
     assert_eq!(done.end, End::Failed);
     value(done.row.as_ref())
@@ -137,7 +137,7 @@ fn a_counter_counts_what_was_acknowledged_through_power_cuts() {
                     while added < 4 {
                         let before = read(&node).await.unwrap();
                         let wanted = Wanted::Etag(before.to_string());
-                        let judge = |row: Option<&Governed>| {
+                        let judge = |row: Option<&CasRow>| {
                             if value(row) == Some(before) { Condition::Holds } else { Condition::Fails }
                         };
                         let operation = operation(&node, wanted);

@@ -24,14 +24,14 @@ pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
 pub use lineage::{Fate, Lineage, MAX_STEPS, Step};
 pub use mark::Mark;
 pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Sets, Stamped, Try};
-pub use row::{Governed, Wanted};
+pub use row::{CasRow, Wanted};
 pub use standing::Standing;
 
 use crate::schema::TableId;
 use crate::stamp::Stamp;
 
 /// Whether rows of this table can be written conditionally. If so, plain writes to them are checked against promises.
-pub fn governs(table: TableId) -> bool {
+pub fn supports_cas(table: TableId) -> bool {
     matches!(table, TableId::Object | TableId::Alias)
 }
 

@@ -6,14 +6,14 @@ use crate::schema::{AliasRow, ObjectRow, Row as _, RowError, TableId};
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// A row of a table that supports conditional writes ([`super::governs`]). It is encoded as the inner row, without a tag.
+/// A row of a table that supports conditional writes ([`super::supports_cas`]). It is encoded as the inner row, without a tag.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Governed {
+pub enum CasRow {
     Object(ObjectRow),
     Alias(AliasRow),
 }
 
-impl Governed {
+impl CasRow {
     /// Decodes a row of `table`. Returns `None` if that table does not support conditional writes.
     pub fn decode(table: TableId, bytes: &[u8]) -> Result<Option<Self>, CodecError> {
         Ok(match table {
@@ -79,7 +79,7 @@ impl Governed {
     }
 }
 
-impl Stamped for Governed {
+impl Stamped for CasRow {
     fn stamp(&self) -> Stamp {
         match self {
             Self::Object(row) => row.stamp,
@@ -116,14 +116,14 @@ pub enum Wanted {
 }
 
 impl Wanted {
-    pub fn is_met(&self, row: Option<&Governed>) -> bool {
+    pub fn is_met(&self, row: Option<&CasRow>) -> bool {
         let live = row.filter(|row| row.is_live());
         match self {
             Self::Anything => true,
             Self::Never => false,
             Self::Nothing => live.is_none(),
             Self::Something => live.is_some(),
-            Self::Etag(wanted) => live.and_then(Governed::etag) == Some(wanted),
+            Self::Etag(wanted) => live.and_then(CasRow::etag) == Some(wanted),
         }
     }
 }
@@ -138,13 +138,13 @@ mod tests {
     fn a_row_is_restamped_and_nothing_else() {
         let stamp = |micros| Stamp { micros, writer: 1 };
         let alias =
-            |at, target| Governed::Alias(AliasRow { name: "n".into(), target: Lww::new(stamp(at), target) });
+            |at, target| CasRow::Alias(AliasRow { name: "n".into(), target: Lww::new(stamp(at), target) });
         let row = alias(3, Some(BucketId([1; 16])));
         let later = row.clone().restamped(stamp(4));
         assert_eq!((later.stamp(), later.keys()), (stamp(4), row.keys()));
         assert_eq!(later, alias(4, Some(BucketId([1; 16]))));
-        assert_eq!(Governed::decode(TableId::Alias, &later.encode()).unwrap(), Some(later.clone()));
-        assert_eq!(Governed::decode(TableId::Part, &later.encode()).unwrap(), None);
+        assert_eq!(CasRow::decode(TableId::Alias, &later.encode()).unwrap(), Some(later.clone()));
+        assert_eq!(CasRow::decode(TableId::Part, &later.encode()).unwrap(), None);
         let (nothing, gone) = (Wanted::Nothing, alias(5, None));
         assert!(nothing.is_met(None) && nothing.is_met(Some(&gone)) && !nothing.is_met(Some(&row)));
         assert!(Wanted::Something.is_met(Some(&row)) && !Wanted::Etag("e".into()).is_met(Some(&row)));

@@ -5,7 +5,7 @@ use super::buckets::no_such_bucket;
 use crate::error::DomainError;
 use crate::rows::compare_and_set::Ended;
 use crate::store::row_bytes;
-use hayloft_common::cas::{Governed, Wanted};
+use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{AliasRow, BucketRow, KeyId, Row as _, TableId, control_partition_key};
@@ -38,9 +38,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), DomainError> {
     Ok(())
 }
 
-fn meaning(row: Option<&Governed>) -> Option<BucketId> {
+fn meaning(row: Option<&CasRow>) -> Option<BucketId> {
     match row {
-        Some(Governed::Alias(row)) => row.target.value,
+        Some(CasRow::Alias(row)) => row.target.value,
         _ => None,
     }
 }
@@ -95,7 +95,7 @@ impl Control {
             sort_key: name.as_bytes().to_vec(),
         };
         let wanted = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
-        let holds = |row: Option<&Governed>| meaning(row) == from;
+        let holds = |row: Option<&CasRow>| meaning(row) == from;
         let ended =
             self.rows.compare_and_set(read, wanted, holds, |stamp| vec![row_bytes(&row(stamp))]).await;
         self.names.remove(&name.to_owned());

@@ -9,7 +9,7 @@ use crate::rows::all;
 use crate::rows::compare_and_set::Ended;
 use crate::store::{Put, row_bytes};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use hayloft_common::cas::{Governed, Wanted};
+use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{ObjectRow, ObjectState, TableId, index_partition_key, place_of};
 use hayloft_proto::message::table::ReadRow;
@@ -93,7 +93,7 @@ impl Objects {
         version: VersionId,
     ) -> Result<bool, DomainError> {
         let now_ms = self.rows.env.wall_millis();
-        let has = |row: Option<&Governed>| {
+        let has = |row: Option<&CasRow>| {
             still_its(row, version).is_some_and(|row| check_lock(row, now_ms, false).is_ok())
         };
         let tombstone = |stamp| {
@@ -116,9 +116,9 @@ impl Objects {
 }
 
 /// The object's row, if `version` is still its current version.
-fn still_its(row: Option<&Governed>, version: VersionId) -> Option<&ObjectRow> {
+fn still_its(row: Option<&CasRow>, version: VersionId) -> Option<&ObjectRow> {
     match row {
-        Some(Governed::Object(row)) => {
+        Some(CasRow::Object(row)) => {
             Some(row).filter(|row| row.live().is_some_and(|live| live.id == version))
         }
         _ => None,

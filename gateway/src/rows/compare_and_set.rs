@@ -10,7 +10,7 @@ use super::{Rows, all};
 use crate::error::DomainError;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::store::{Put, Tried};
-use hayloft_common::cas::{End, Governed, Wanted};
+use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::schema::place_of;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::Found;
@@ -43,7 +43,7 @@ impl Repeats {
 pub(crate) enum Ended {
     Written,
     /// The condition failed on this row.
-    Failed(Option<Governed>),
+    Failed(Option<CasRow>),
 }
 
 impl Rows {
@@ -122,7 +122,7 @@ impl Rows {
         &self,
         read: ReadRow,
         wanted: Wanted,
-        judge: impl Fn(Option<&Governed>) -> bool + Send + Sync,
+        judge: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
         make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
     ) -> Result<Ended, DomainError> {
         let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);

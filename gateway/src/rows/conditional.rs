@@ -18,7 +18,7 @@ use super::turns::{self, Acting, Turn};
 use crate::error::DomainError;
 use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
 use crate::store::{Conditional, ConditionalError, StoreError, row_bytes};
-use hayloft_common::cas::{End, Governed, Mark};
+use hayloft_common::cas::{CasRow, End, Mark};
 use hayloft_common::schema::{ObjectRow, Slot};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::Found;
@@ -127,7 +127,7 @@ impl ConditionalWrite {
     /// The object's row as a quorum holds it, tombstones included.
     pub(crate) fn row(&self) -> Option<&ObjectRow> {
         match self.operation.row() {
-            Some(Governed::Object(row)) => Some(row),
+            Some(CasRow::Object(row)) => Some(row),
             _ => None,
         }
     }
@@ -328,7 +328,7 @@ impl ConditionalWrite {
                 continue;
             }
             let current =
-                self.operation.row().filter(|row| row.is_live()).and_then(Governed::etag).map(str::to_owned);
+                self.operation.row().filter(|row| row.is_live()).and_then(CasRow::etag).map(str::to_owned);
             let object = self.row().and_then(ObjectRow::live);
             let refusal =
                 self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());

@@ -8,7 +8,7 @@ use super::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{Governed, Mark, Wanted};
+use hayloft_common::cas::{CasRow, Mark, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -213,7 +213,7 @@ struct ConditionalCalls(Operation);
 
 #[async_trait]
 impl Conditional for ConditionalCalls {
-    fn row(&self) -> Option<&Governed> {
+    fn row(&self) -> Option<&CasRow> {
         self.0.row()
     }
 

@@ -15,7 +15,7 @@ mod local;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{Governed, Mark, Wanted};
+use hayloft_common::cas::{CasRow, Mark, Wanted};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
@@ -98,7 +98,7 @@ impl From<ConditionalError> for DomainError {
 #[async_trait]
 pub trait Conditional: Send + Sync {
     /// The row as a quorum holds it, tombstones included.
-    fn row(&self) -> Option<&Governed>;
+    fn row(&self) -> Option<&CasRow>;
 
     /// What the row to be written must be stamped with.
     fn stamp(&self) -> Stamp;

@@ -4,7 +4,7 @@
 use super::State;
 use async_trait::async_trait;
 use hayloft_common::cas::{
-    self, Answer, Condition, End, Governed, Mark, Next, Proposer, Sets, Stamped as _, Wanted,
+    self, Answer, CasRow, Condition, End, Mark, Next, Proposer, Sets, Stamped as _, Wanted,
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
@@ -23,7 +23,7 @@ pub(super) struct Operation {
     clock: HybridClock,
     read: ReadRow,
     wanted: Wanted,
-    proposer: Proposer<Governed>,
+    proposer: Proposer<CasRow>,
     along: Along,
     mark: Option<Mark>,
     tries: u32,
@@ -99,7 +99,7 @@ impl Operation {
         let sent = state.send("prepare", move |replica| replica.prepare(&message));
         let (mut next, mut along) = (Next::Wait, Vec::new());
         for (node, reply) in sent.map_err(|e| self.failed(e))? {
-            let row = reply.row.and_then(|row| Governed::decode(self.read.table, &row).unwrap());
+            let row = reply.row.and_then(|row| CasRow::decode(self.read.table, &row).unwrap());
             along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
             let answer = Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
             next = self.proposer.on_prepare(State::id(node), ballot, answer);
@@ -170,7 +170,7 @@ impl Operation {
 
 #[async_trait]
 impl Conditional for Operation {
-    fn row(&self) -> Option<&Governed> {
+    fn row(&self) -> Option<&CasRow> {
         self.proposer.row()
     }
 
@@ -205,7 +205,7 @@ impl Conditional for Operation {
 
     async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError> {
         tokio::task::yield_now().await;
-        assert_eq!(Governed::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
+        assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
         let next = match self.proposer.judged(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.along.write(self.stamp(), rows);

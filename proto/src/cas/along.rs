@@ -6,7 +6,7 @@
 //! quorum, and includes them in its own accept. See "Changes" in `common/docs/versions.md`.
 
 use crate::message::table::RowBytes;
-use hayloft_common::cas::{Accept, Governed, Stamped as _};
+use hayloft_common::cas::{Accept, CasRow, Stamped as _};
 use hayloft_common::codec;
 use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_common::stamp::Stamp;
@@ -40,14 +40,14 @@ impl Along {
     /// `told` holds, for each node that replied, the stamp of its row and the companions that it reported.
     pub fn build_on(
         &mut self,
-        row: &Governed,
+        row: &CasRow,
         told: Vec<(Stamp, Vec<RowBytes>)>,
         ballot: Stamp,
     ) -> Vec<RowBytes> {
         let of_it = told.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
         let kept = match row {
-            Governed::Object(object) => object.kept(),
-            Governed::Alias(_) => None,
+            CasRow::Object(object) => object.kept(),
+            CasRow::Alias(_) => None,
         };
         let stamps = [row.stamp(), row.stamp().before()];
         self.found = restated(of_it.chain(kept.as_ref().map(bytes)), ballot.before(), |object| {
@@ -70,7 +70,7 @@ impl Along {
 
     /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `was_tried` says that some node may hold the row of an
     /// earlier attempt.
-    pub fn stay(&self, found: &Governed, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
+    pub fn stay(&self, found: &CasRow, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
         rows.extend(self.found.iter().cloned());
@@ -142,7 +142,7 @@ mod tests {
         let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
         let told = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
         for rows in [told.each_ref().map(bytes), [&told[1], &told[0]].map(bytes)] {
-            let current = Governed::Object(row(Slot::Null, found, false));
+            let current = CasRow::Object(row(Slot::Null, found, false));
             let told = vec![(found, rows.to_vec()), (found, rows.to_vec())];
             let built_on = Along::default().build_on(&current, told, ballot);
             assert_eq!(built_on, [bytes(&row(Slot::KEPT_NULL, ballot.before(), false))]);

@@ -17,7 +17,7 @@ impl From<TablesError> for RpcError {
         match error {
             TablesError::Row(_)
             | TablesError::TooLarge { .. }
-            | TablesError::NotGoverned(_)
+            | TablesError::NotCasTable(_)
             | TablesError::NotOfBallot => Self::bad_request(error.to_string()),
             TablesError::Locked { .. } => Self::remote(RemoteCode::Locked, error.to_string()),
             TablesError::Damaged { .. } | TablesError::DamagedEntry { .. } => {

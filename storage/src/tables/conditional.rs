@@ -10,7 +10,7 @@ use super::stored::{self, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, with_row};
 use crate::meta::{Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::{AcceptReply, Forget, Governed, Lineage, Prepared, Stamped as _, Standing};
+use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, Stamped as _, Standing};
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
@@ -20,7 +20,7 @@ use serde_bytes::ByteBuf;
 
 /// What is stored of a row.
 struct Held {
-    row: Option<Governed>,
+    row: Option<CasRow>,
     standing: Standing,
     direct: bool,
 }
@@ -30,15 +30,15 @@ impl Tables {
         fn row<R: React>(
             overlay: &Overlay<'_>,
             key: &RowKey,
-            wrap: impl Fn(R) -> Governed,
-        ) -> Result<Option<(Governed, Stored)>, TablesError> {
+            wrap: impl Fn(R) -> CasRow,
+        ) -> Result<Option<(CasRow, Stored)>, TablesError> {
             Ok(stored::load::<R>(overlay, key.as_bytes())?.map(|(row, stored)| (wrap(row), stored)))
         }
         let key = self.key(&ask.partition_key, &ask.sort_key);
         let found = match ask.table {
-            TableId::Object => row::<ObjectRow>(overlay, &key, Governed::Object)?,
-            TableId::Alias => row::<AliasRow>(overlay, &key, Governed::Alias)?,
-            other => return Err(TablesError::NotGoverned(other)),
+            TableId::Object => row::<ObjectRow>(overlay, &key, CasRow::Object)?,
+            TableId::Alias => row::<AliasRow>(overlay, &key, CasRow::Alias)?,
+            other => return Err(TablesError::NotCasTable(other)),
         };
         let held = if let Some((row, stored)) = found {
             Held { standing: Standing::Row(row.stamp()), direct: stored.direct, row: Some(row) }
@@ -90,8 +90,8 @@ impl Tables {
     ) -> Result<AcceptReply, TablesError> {
         let AcceptRow { ballot, base, lineage, rows } = accept;
         let (first, others) = rows.split_first().ok_or(TablesError::NotOfBallot)?;
-        let row = Governed::decode(first.table, &first.bytes).map_err(RowError::from)?;
-        let row = row.ok_or(TablesError::NotGoverned(first.table))?;
+        let row = CasRow::decode(first.table, &first.bytes).map_err(RowError::from)?;
+        let row = row.ok_or(TablesError::NotCasTable(first.table))?;
         if row.stamp() != *ballot {
             return Err(TablesError::NotOfBallot);
         }

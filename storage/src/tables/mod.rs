@@ -114,7 +114,7 @@ pub enum TablesError {
     #[error("{what} is corrupt: {reason}")]
     DamagedEntry { what: &'static str, reason: String },
     #[error("{} rows do not support conditional writes", _0.name())]
-    NotGoverned(TableId),
+    NotCasTable(TableId),
     #[error("an accept must begin with the row of its ballot")]
     NotOfBallot,
     #[error("{why}")]

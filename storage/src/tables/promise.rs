@@ -6,7 +6,7 @@
 use super::{Overlay, TablesError};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
 use bytes::Bytes;
-use hayloft_common::cas::{Acceptor, governs};
+use hayloft_common::cas::{Acceptor, supports_cas};
 use hayloft_common::codec;
 use hayloft_common::schema::TableId;
 use hayloft_common::stamp::Stamp;
@@ -26,7 +26,7 @@ pub fn promise_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
 
 /// The row that an entry is about.
 pub(super) fn row_of(key: &[u8]) -> Option<ReadRow> {
-    let table = TableId::try_from(*key.get(2)?).ok().filter(|table| governs(*table))?;
+    let table = TableId::try_from(*key.get(2)?).ok().filter(|table| supports_cas(*table))?;
     let length = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
     let (partition_key, sort_key) = key.get(5..)?.split_at_checked(length)?;
     Some(ReadRow { table, partition_key: partition_key.to_vec(), sort_key: sort_key.to_vec() })
@@ -57,7 +57,7 @@ pub(super) fn admits(
     row_key: &[u8],
     stamp: Stamp,
 ) -> Result<Result<(), Stamp>, TablesError> {
-    if !governs(table) {
+    if !supports_cas(table) {
         return Ok(Ok(()));
     }
     Ok(load(overlay, &promise_key(table, row_key))?.admits(stamp))

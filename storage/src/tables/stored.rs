@@ -8,7 +8,7 @@
 use super::{Overlay, RowKey, TablesError};
 use crate::meta::{MetaError, Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::governs;
+use hayloft_common::cas::supports_cas;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
 
@@ -60,7 +60,7 @@ pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Part
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
-    let flags = flags | if direct && governs(R::TABLE) { DIRECT } else { 0 };
+    let flags = flags | if direct && supports_cas(R::TABLE) { DIRECT } else { 0 };
     let mut value = Vec::with_capacity(HEAD + bytes.len());
     value.extend_from_slice(&hash.to_le_bytes());
     value.push(flags);

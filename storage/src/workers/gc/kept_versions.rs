@@ -9,7 +9,7 @@ use super::version_liveness::{Fate, Subject, read_and_write_back, superseded};
 use crate::node::Node;
 use crate::workers::WorkerError;
 use futures::stream::{self, StreamExt as _};
-use hayloft_common::cas::{Governed, Wanted};
+use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, Row as _, TableId};
 use hayloft_common::stamp::HybridClock;
@@ -68,7 +68,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
         let kept = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
         let kept: Option<ObjectRow> = kept.map(|row| codec::decode(&row)).transpose().map_err(other)?;
         let current = match operation.row() {
-            Some(Governed::Object(row)) => Some(row.clone()),
+            Some(CasRow::Object(row)) => Some(row.clone()),
             _ => None,
         };
         let brought = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);

@@ -14,7 +14,7 @@ use crate::node::Node;
 use crate::workers::WorkerError;
 use crate::workers::repair::pull;
 use futures::stream::{self, StreamExt as _};
-use hayloft_common::cas::{Governed, governs};
+use hayloft_common::cas::{CasRow, supports_cas};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -256,7 +256,7 @@ pub(super) async fn superseded(
         let Some(rows) = heads.get(&place) else { continue };
         match judge(place.table, rows) {
             Ok(judged) if judged.version == Some(subject.version) => fates[index] = Fate::Wanted,
-            Ok(judged) if !judged.differ && !governs(place.table) => fates[index] = Fate::Gone,
+            Ok(judged) if !judged.differ && !supports_cas(place.table) => fates[index] = Fate::Gone,
             Ok(judged) => unsettled.entry((place, judged.differ)).or_default().push(index),
             Err(error) => failed = Some(WorkerError::Other(error.to_string())),
         }
@@ -289,13 +289,13 @@ async fn settle(node: &Arc<Node>, place: &Place, differ: bool) -> Result<Option<
         let judged = judge(place.table, std::slice::from_ref(&rows));
         version = judged.map_err(|error| WorkerError::Other(error.to_string()))?.version;
     }
-    if !governs(place.table) {
+    if !supports_cas(place.table) {
         return Ok(version);
     }
     let clock = HybridClock::new(node.env.clone());
     let row = cas::look(&node.control.cluster, &clock, place.read()).await;
     match row.map_err(|error| WorkerError::Other(error.to_string()))? {
-        Some(Governed::Object(row)) => Ok(row.version()),
+        Some(CasRow::Object(row)) => Ok(row.version()),
         _ => Ok(None),
     }
 }
