@@ -39,7 +39,7 @@ use crate::blocks::budget::{Claim, Memory};
 use crate::limits::{DomainConfig, IN_LINE_BYTES};
 use crate::rows::Rows;
 use crate::store::Store;
-pub use hayloft_common::cas::Mark;
+pub use hayloft_common::cas::IdempotencyToken;
 use hayloft_common::env::Env;
 use hayloft_common::stamp::HybridClock;
 use std::sync::{Arc, Weak};

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use hayloft_common::schema::{BlockOwner, KeyId};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
-    Mark, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone, UploadRef,
+    IdempotencyToken, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone, UploadRef,
 };
 use std::sync::Arc;
 
@@ -389,7 +389,7 @@ async fn a_name_goes_from_bucket_to_bucket_without_being_anybodys_twice() {
 async fn a_call_that_took_effect_succeeds_again() {
     let (_, gateways) = gateways(10);
     let (one, two, bucket) = (&gateways[0], &gateways[1], bucket(1));
-    let call = |name: &str, holds| Condition { holds, call: Some(Mark::of(name.as_bytes())) };
+    let call = |name: &str, holds| Condition { holds, call: Some(IdempotencyToken::of(name.as_bytes())) };
     let put = async |gateway: &Gateway, data: &[u8], condition| {
         let put = put_of(&bucket, "lock", Some(data.len() as u64));
         gateway.objects.put_if(put, Some(condition), false, body_of(data, 700)).await

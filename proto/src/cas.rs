@@ -34,8 +34,8 @@ use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsRe
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use hayloft_common::cas::{
-    self, Accept, Answer, CasRow, Condition, End, Mark, Next, Prepared, Proposer, Sets, Stamped as _, Try,
-    Wanted,
+    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, Sets,
+    Stamped as _, Try, Wanted,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -179,8 +179,8 @@ impl Operation {
 
     /// Sets the idempotency token. If a request with this token has already taken effect, the operation reports that success instead of
     /// applying the write again. Call this before [`Operation::prepare`].
-    pub fn mark(&mut self, mark: Mark) {
-        self.proposer.mark(mark);
+    pub fn set_token(&mut self, token: IdempotencyToken) {
+        self.proposer.set_token(token);
     }
 
     /// See [`Proposer::may_repeat`].
@@ -326,7 +326,7 @@ impl Operation {
             self.nodes = nodes(&sets);
             self.prepared_at = self.cluster.env().now();
             self.prepared_ms = self.cluster.env().wall_millis();
-            let ballot = self.proposer.marked(cas::ballot(self.clock.above(self.proposer.above())));
+            let ballot = self.proposer.with_token(cas::ballot(self.clock.above(self.proposer.above())));
             self.proposer.start(ballot, sets);
             let wanted = if self.proposer.may_decline() { self.wanted.clone() } else { Wanted::Anything };
             let message = Arc::new(PrepareRow { row: self.read.clone(), ballot, wanted });

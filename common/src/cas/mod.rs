@@ -15,17 +15,17 @@
 
 mod acceptor;
 mod lineage;
-mod mark;
 mod proposer;
 mod row;
 mod standing;
+mod token;
 
 pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
 pub use lineage::{Fate, Lineage, MAX_STEPS, Step};
-pub use mark::Mark;
 pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Sets, Stamped, Try};
 pub use row::{CasRow, Wanted};
 pub use standing::Standing;
+pub use token::IdempotencyToken;
 
 use crate::schema::TableId;
 use crate::stamp::Stamp;

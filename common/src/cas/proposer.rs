@@ -9,8 +9,8 @@
 
 use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{Fate, Lineage};
-use super::mark::Mark;
 use super::standing::Standing;
+use super::token::IdempotencyToken;
 use crate::id::NodeId;
 use crate::layout::{ConsistencyMode, QuorumState, Tracker, write_quorum};
 use crate::stamp::Stamp;
@@ -162,7 +162,7 @@ pub struct Proposer<V> {
     /// Attempts whose row some node may hold.
     tried: Vec<Try>,
     /// The idempotency token of the client's request, which another proposer may already have executed.
-    mark: Option<Mark>,
+    token: Option<IdempotencyToken>,
     /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
     keeps: bool,
     /// See [`Proposer::may_repeat`].
@@ -193,7 +193,7 @@ impl<V: Stamped> Proposer<V> {
         let tried: Vec<Try> = tried.into_iter().filter(|tried| !tried.is_nowhere()).collect();
         let sets = Sets { sets: Vec::new(), version: 0 };
         Self {
-            mark: None,
+            token: None,
             keeps: false,
             repeats: false,
             unused: Vec::new(),
@@ -213,8 +213,8 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// Sets the idempotency token of the client's request.
-    pub fn mark(&mut self, mark: Mark) {
-        self.mark = Some(mark);
+    pub fn set_token(&mut self, token: IdempotencyToken) {
+        self.token = Some(token);
     }
 
     /// Allows the operation to be applied twice. If an earlier attempt cannot be resolved, the proposer then continues as if that
@@ -227,8 +227,8 @@ impl<V: Stamped> Proposer<V> {
     ///
     /// A token in a row's stamp means that this request took effect. It is therefore left out when the attempt only rewrites a row on
     /// which the condition failed.
-    pub fn marked(&self, ballot: Stamp) -> Stamp {
-        self.mark.filter(|_| !self.keeps).map_or(ballot, |mark| mark.on(ballot))
+    pub fn with_token(&self, ballot: Stamp) -> Stamp {
+        self.token.filter(|_| !self.keeps).map_or(ballot, |token| token.on(ballot))
     }
 
     /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps` the existing row.
@@ -430,9 +430,9 @@ impl<V: Stamped> Proposer<V> {
 
     /// Finds an attempt that took effect and carries this request's idempotency token, but was made by another proposer.
     fn done_before(&self) -> Option<Stamp> {
-        let mark = self.mark?;
+        let token = self.token?;
         let row = matches!(self.standing, Standing::Row(_)).then(|| self.standing.stamp());
-        let is_other = |stamp: &Stamp| mark.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
+        let is_other = |stamp: &Stamp| token.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
         let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.standing) == Fate::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
     }
@@ -440,9 +440,9 @@ impl<V: Stamped> Proposer<V> {
     /// Continues with the result of evaluating the condition on [`Proposer::row`].
     pub fn judged(&mut self, condition: Condition) -> Next {
         let Stage::Judging { promised } = self.stage else { return Next::Wait };
-        let is_marked = self.mark.is_some_and(|mark| mark.is_on(self.ballot));
+        let has_token = self.token.is_some_and(|token| token.is_on(self.ballot));
         match condition {
-            Condition::Holds if promised && self.mark.is_some() && !is_marked => self.again(false),
+            Condition::Holds if promised && self.token.is_some() && !has_token => self.again(false),
             Condition::Holds if promised => self.accepting(Accept::New),
             Condition::Holds => {
                 self.may_decline = false;
@@ -455,7 +455,7 @@ impl<V: Stamped> Proposer<V> {
             Condition::Fails if self.tried.is_empty() && self.settled() == QuorumState::Reached => {
                 self.over(End::Failed)
             }
-            Condition::Fails if self.row.is_some() && is_marked => self.again(true),
+            Condition::Fails if self.row.is_some() && has_token => self.again(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
             Condition::Fails if self.was_tried() => self.over(End::Unknown),

@@ -8,8 +8,8 @@
 use super::history::{If, Outcome, Seen, is_linearizable};
 use super::parts::{Action, Body, Broken, Layout, Message, Op, Plan, Replica, Row, Run};
 use hayloft_common::cas::{
-    Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, Mark, Next, Proposer, Sets, Standing, Try,
-    ballot,
+    Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer, Sets,
+    Standing, Try, ballot,
 };
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
@@ -45,7 +45,7 @@ fn distinct(sets: &[Vec<usize>]) -> Vec<usize> {
 /// Each operation is a call of its own. Nobody sends one twice, so none may be taken for done before.
 fn proposer(op: usize, tried: Option<Try>) -> Proposer<Row> {
     let mut proposer = Proposer::new(tried);
-    proposer.mark(Mark::of(&[op as u8]));
+    proposer.set_token(IdempotencyToken::of(&[op as u8]));
     proposer
 }
 
@@ -274,7 +274,7 @@ impl World {
             if self.broken == Broken::NoLineage {
                 op.proposer = proposer(i, None);
             }
-            let stamp = op.proposer.marked(ballot(stamp));
+            let stamp = op.proposer.with_token(ballot(stamp));
             op.proposer.start(stamp, sets);
             let hint = if op.proposer.may_decline() { op.plan.when } else { If::Always };
             self.send(i, nodes, &Body::Prepare { ballot: stamp, hint });

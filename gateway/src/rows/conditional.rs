@@ -18,7 +18,7 @@ use super::turns::{self, Acting, Turn};
 use crate::error::DomainError;
 use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
 use crate::store::{Conditional, ConditionalError, StoreError, row_bytes};
-use hayloft_common::cas::{CasRow, End, Mark};
+use hayloft_common::cas::{CasRow, End, IdempotencyToken};
 use hayloft_common::schema::{ObjectRow, Slot};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::Found;
@@ -107,7 +107,7 @@ pub(crate) struct ConditionalWrite {
     turn: Turn,
     is_prepared: bool,
     /// The idempotency token of the client's request.
-    call: Option<Mark>,
+    call: Option<IdempotencyToken>,
     status: Status,
     /// The stamp of the attempt that took effect.
     written: Option<Stamp>,

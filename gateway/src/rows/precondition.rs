@@ -1,7 +1,7 @@
 //! The preconditions that clients can put on a write, and how they are checked against the current object.
 
 use crate::error::DomainError;
-use hayloft_common::cas::{Mark, Wanted};
+use hayloft_common::cas::{IdempotencyToken, Wanted};
 use hayloft_common::schema::ObjectVersion;
 
 /// What must be true of the current object for a write to commit.
@@ -71,7 +71,7 @@ pub struct Condition {
     pub holds: Precondition,
     /// The request's idempotency token, if the client sent one. A retry of a request that took effect then succeeds,
     /// instead of failing its condition on the object that it wrote itself.
-    pub call: Option<Mark>,
+    pub call: Option<IdempotencyToken>,
 }
 
 impl From<Precondition> for Condition {

@@ -8,8 +8,8 @@ use crate::auth::AuthError;
 use crate::auth::payload::{self, Payload, TrailerSink};
 use crate::authorize::Requester;
 use crate::domain::{
-    self, Body, BodyChecks, BodyError, BodyFault, Condition, DomainError, Expected, Gateway, Mark,
-    Precondition, Room, VersionName,
+    self, Body, BodyChecks, BodyError, BodyFault, Condition, DomainError, Expected, Gateway,
+    IdempotencyToken, Precondition, Room, VersionName,
 };
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
@@ -61,7 +61,7 @@ impl S3Request {
     pub fn with_call(&self, holds: Precondition) -> Condition {
         let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
         let mark = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
-            Mark::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
+            IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
         };
         Condition { holds, call: call.map(mark) }
     }

@@ -8,7 +8,7 @@ use super::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{CasRow, Mark, Wanted};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -237,8 +237,8 @@ impl Conditional for ConditionalCalls {
         self.0.may_repeat();
     }
 
-    fn mark(&mut self, mark: Mark) {
-        self.0.mark(mark);
+    fn mark(&mut self, mark: IdempotencyToken) {
+        self.0.set_token(mark);
     }
 
     async fn prepare(&mut self) -> Result<Found, ConditionalError> {

@@ -15,7 +15,7 @@ mod local;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{CasRow, Mark, Wanted};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
@@ -112,8 +112,8 @@ pub trait Conditional: Send + Sync {
     /// See [`hayloft_proto::cas::Operation::withdraw`].
     fn withdraw(&mut self, rows: Vec<ObjectRow>);
 
-    /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::Mark`].
-    fn mark(&mut self, mark: Mark);
+    /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::IdempotencyToken`].
+    fn mark(&mut self, mark: IdempotencyToken);
 
     /// See [`hayloft_common::cas::Proposer::may_repeat`].
     fn may_repeat(&mut self);

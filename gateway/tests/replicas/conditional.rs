@@ -4,7 +4,7 @@
 use super::State;
 use async_trait::async_trait;
 use hayloft_common::cas::{
-    self, Answer, CasRow, Condition, End, Mark, Next, Proposer, Sets, Stamped as _, Wanted,
+    self, Answer, CasRow, Condition, End, IdempotencyToken, Next, Proposer, Sets, Stamped as _, Wanted,
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
@@ -25,7 +25,7 @@ pub(super) struct Operation {
     wanted: Wanted,
     proposer: Proposer<CasRow>,
     along: Along,
-    mark: Option<Mark>,
+    mark: Option<IdempotencyToken>,
     tries: u32,
 }
 
@@ -194,9 +194,9 @@ impl Conditional for Operation {
         self.proposer.may_repeat();
     }
 
-    fn mark(&mut self, mark: Mark) {
+    fn mark(&mut self, mark: IdempotencyToken) {
         self.mark = Some(mark);
-        self.proposer.mark(mark);
+        self.proposer.set_token(mark);
     }
 
     async fn prepare(&mut self) -> Result<Found, ConditionalError> {

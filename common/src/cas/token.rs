@@ -10,29 +10,29 @@ use crate::hash::Hash;
 use crate::stamp::Stamp;
 
 /// The bits of a writer number that hold the token. The low 16 bits distinguish attempts made in the same microsecond.
-const MARKED: u64 = !0xffff;
+const TOKEN_BITS: u64 = !0xffff;
 
 /// The idempotency token of one client request: 48 bits of a hash of its identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Mark(u64);
+pub struct IdempotencyToken(u64);
 
-impl Mark {
+impl IdempotencyToken {
     /// Derives the token from `call`, which must be unique to the request and the same in each of its retries.
     pub fn of(call: &[u8]) -> Self {
         let mut number = [0; 8];
         number.copy_from_slice(&Hash::of(call).0[..8]);
-        Self(u64::from_le_bytes(number) & MARKED)
+        Self(u64::from_le_bytes(number) & TOKEN_BITS)
     }
 
     /// Embeds the token in `ballot`.
     #[must_use]
     pub fn on(self, ballot: Stamp) -> Stamp {
-        Stamp { writer: self.0 | (ballot.writer & !MARKED), ..ballot }
+        Stamp { writer: self.0 | (ballot.writer & !TOKEN_BITS), ..ballot }
     }
 
     /// Whether `stamp` is a ballot that carries this token.
     pub fn is_on(self, stamp: Stamp) -> bool {
-        is_ballot(stamp) && stamp.writer & MARKED == self.0
+        is_ballot(stamp) && stamp.writer & TOKEN_BITS == self.0
     }
 }
 
@@ -42,12 +42,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_found_on_its_ballots_only() {
-        let (mine, other) = (Mark::of(b"key, call"), Mark::of(b"key, other call"));
+    fn a_token_is_found_on_its_ballots_only() {
+        let (mine, other) = (IdempotencyToken::of(b"key, call"), IdempotencyToken::of(b"key, other call"));
         let at = ballot(Stamp { micros: 7, writer: 0x1234_5678_9abc_def0 });
-        let marked = mine.on(at);
-        assert!(mine.is_on(marked) && !other.is_on(marked) && !mine.is_on(at));
-        assert_eq!((marked.micros, marked.writer & 0xffff), (7, 0xdef1));
-        assert!(!mine.is_on(Stamp { writer: marked.writer & !1, ..marked }), "a plain write has none");
+        let with_token = mine.on(at);
+        assert!(mine.is_on(with_token) && !other.is_on(with_token) && !mine.is_on(at));
+        assert_eq!((with_token.micros, with_token.writer & 0xffff), (7, 0xdef1));
+        assert!(
+            !mine.is_on(Stamp { writer: with_token.writer & !1, ..with_token }),
+            "a plain write has none"
+        );
     }
 }
