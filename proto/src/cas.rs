@@ -167,9 +167,9 @@ impl Operation {
         self.proposer.ballot()
     }
 
-    /// See [`Proposer::standing`].
-    pub fn standing(&self) -> Stamp {
-        self.proposer.standing()
+    /// See [`Proposer::row_stamp`].
+    pub fn row_stamp(&self) -> Stamp {
+        self.proposer.row_stamp()
     }
 
     /// Requires the new row's stamp to exceed `floor`. Call this before [`Operation::prepare`].

@@ -65,7 +65,7 @@ impl LayoutStore for NoLayoutStore {
 
 /// What speaks for asking a node; the least first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
+pub(crate) struct Preference {
     /// Not connected, or it kept a call waiting lately.
     pub(crate) down: bool,
     /// Not in this node's zone.
@@ -279,27 +279,27 @@ impl Cluster {
 
     /// Sorts nodes by preference: this zone's first, then by round-trip time; silent and disconnected ones last.
     pub fn order(&self, nodes: &mut [NodeId]) {
-        nodes.sort_by_cached_key(|node| (self.standing(*node), *node));
+        nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
     }
 
     /// As [`Cluster::order`], to read the block at `place`: of nodes that are about equally near always the same one
     /// comes first, and another one for other places. So all disks read, and each block is held in memory once.
     pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
-            let mut standing = self.standing(*node);
+            let mut preference = self.preference(*node);
             if *node != self.pool.local_id() {
-                standing.round_trip = standing.round_trip.max(NEAR);
+                preference.round_trip = preference.round_trip.max(NEAR);
             }
-            (standing, Hash::of(&[node.0, place.0].concat()))
+            (preference, Hash::of(&[node.0, place.0].concat()))
         });
     }
 
-    pub(crate) fn standing(&self, node: NodeId) -> Standing {
+    pub(crate) fn preference(&self, node: NodeId) -> Preference {
         let layout = self.layout.load();
         let zone_of = |node: &NodeId| layout.current.roles.get(node).map(|role| role.zone.as_str());
         let own_zone = self.zone.as_deref().or_else(|| zone_of(&self.pool.local_id()));
         let stats = self.pool.peer_stats(node);
-        Standing {
+        Preference {
             down: !stats.connected || self.is_suspect(node, &stats),
             elsewhere: own_zone.is_none() || zone_of(&node) != own_zone,
             round_trip: stats.srtt.unwrap_or(Duration::MAX),

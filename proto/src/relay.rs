@@ -135,10 +135,10 @@ impl Relay {
         let [set] = &sets[..] else { return None };
         let mut direct = set.clone();
         self.cluster.order(&mut direct);
-        direct.sort_by_cached_key(|node| (self.cluster.standing(*node).down, self.overdue_at(*node)));
+        direct.sort_by_cached_key(|node| (self.cluster.preference(*node).down, self.overdue_at(*node)));
         let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
-        let standings: Vec<_> = direct.iter().map(|node| self.cluster.standing(*node)).collect();
-        if others.is_empty() || standings.iter().any(|standing| standing.down) {
+        let standings: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
+        if others.is_empty() || standings.iter().any(|preference| preference.down) {
             return None;
         }
         let far = standings.iter().position(|s| s.elsewhere && (always || s.round_trip >= NEAR))?;

@@ -4,7 +4,7 @@
 use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, Stamped as _, Standing, Wanted};
+use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, RowStamp, Stamped as _, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
 use hayloft_common::env::Env;
@@ -46,9 +46,9 @@ struct State {
 }
 
 impl State {
-    fn standing(&self) -> Standing {
-        let nothing = Standing::Absent { floor: Stamp::ZERO };
-        self.row.as_ref().map_or(nothing, |row| Standing::Row(row.stamp()))
+    fn row_stamp(&self) -> RowStamp {
+        let nothing = RowStamp::Absent { floor: Stamp::ZERO };
+        self.row.as_ref().map_or(nothing, |row| RowStamp::Row(row.stamp()))
     }
 
     fn store(&mut self, row: CasRow) {
@@ -57,7 +57,7 @@ impl State {
 
     fn prepare(&mut self, ask: &PrepareRow) -> PrepareRowReply {
         let fails = !ask.wanted.is_met(self.row.as_ref());
-        let reply = self.acceptor.prepare(ask.ballot, self.standing(), self.direct, fails);
+        let reply = self.acceptor.prepare(ask.ballot, self.row_stamp(), self.direct, fails);
         let row = self.row.as_ref().filter(|_| !matches!(reply, Prepared::Refused { .. }));
         PrepareRowReply {
             reply,
@@ -75,7 +75,7 @@ impl State {
             return RowOutcome::Outdated(Stamp { micros: 1 << 40, writer: 2 });
         }
         let newer = self.acceptor.admits(row.stamp()).err();
-        let newer = newer.or(Some(self.standing().stamp()).filter(|stamp| *stamp > row.stamp()));
+        let newer = newer.or(Some(self.row_stamp().stamp()).filter(|stamp| *stamp > row.stamp()));
         if let Some(newer) = newer {
             return RowOutcome::Outdated(newer);
         }
@@ -118,7 +118,7 @@ impl Handler for Node {
                 PrepareRow::METHOD => encode(&state.prepare(&read(&call, state)?)),
                 AcceptRow::METHOD => {
                     let AcceptRow { ballot, base, lineage, rows } = read(&call, state)?;
-                    let reply = state.acceptor.accept(ballot, base, &lineage, state.standing());
+                    let reply = state.acceptor.accept(ballot, base, &lineage, state.row_stamp());
                     if reply == hayloft_common::cas::AcceptReply::Accepted {
                         state.store(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
                     }

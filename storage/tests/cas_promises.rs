@@ -2,7 +2,7 @@
 //! given back, forgotten; all or nothing of an accept.
 
 use bytes::Bytes;
-use hayloft_common::cas::{AcceptReply, Lineage, Prepared, Standing, Wanted};
+use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, UploadId};
@@ -16,7 +16,7 @@ use hayloft_storage::meta::{KeyRange, Space};
 use hayloft_storage::tables::{Tables, conditional, promise};
 use std::sync::Arc;
 
-const NOTHING: Standing = Standing::Absent { floor: Stamp::ZERO };
+const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 struct Node {
     disk: MemoryDisk,
@@ -50,7 +50,7 @@ impl Node {
         self.job(Job::prepare(ask)).await.prepared.unwrap()
     }
 
-    async fn accept(&self, micros: u64, base: Standing, others: Vec<RowBytes>) -> AcceptReply {
+    async fn accept(&self, micros: u64, base: RowStamp, others: Vec<RowBytes>) -> AcceptReply {
         let rows = [vec![object(micros)], others].concat();
         let accept = AcceptRow { ballot: at(micros), base, lineage: Lineage::default(), rows };
         self.job(Job::accept(accept)).await.accepted.unwrap()
@@ -218,7 +218,7 @@ fn promises_are_given_back_and_forgotten_when_what_is_stored_says_as_much() {
         assert_eq!(unsettled(&entry[0]), None);
         // Nor is an entry forgotten that is not the one that was looked at.
         node.prepare(13, Wanted::Never).await;
-        node.accept(13, Standing::Row(at(12)), vec![]).await;
+        node.accept(13, RowStamp::Row(at(12)), vec![]).await;
         assert_eq!(node.job(Job::forget_promises(entry)).await.done, [false]);
         assert_eq!(node.forget().await, [true]);
     });

@@ -8,7 +8,7 @@
 //! - The acceptor is deleted only when the stored row or floor refuses everything that the promise refuses ([`Acceptor::forget`]).
 
 use super::lineage::{Lineage, Step};
-use super::standing::Standing;
+use super::row_stamp::RowStamp;
 use crate::codec::Format;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -104,19 +104,19 @@ impl Acceptor {
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
     ///
-    /// `standing` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `fails` says that it
+    /// `row_stamp` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `fails` says that it
     /// fails the proposer's condition.
-    pub fn prepare(&mut self, ballot: Stamp, standing: Standing, direct: bool, fails: bool) -> Prepared {
-        let settled = direct || matches!(standing, Standing::Absent { .. });
+    pub fn prepare(&mut self, ballot: Stamp, row_stamp: RowStamp, direct: bool, fails: bool) -> Prepared {
+        let settled = direct || matches!(row_stamp, RowStamp::Absent { .. });
         if fails {
             return Prepared::Declined { settled };
         }
         let again = self.open.last() == Some(&ballot);
-        let above = standing.stamp().max(self.promised());
-        if standing.stamp() >= ballot || (self.promised() >= ballot && !again) {
+        let above = row_stamp.stamp().max(self.promised());
+        if row_stamp.stamp() >= ballot || (self.promised() >= ballot && !again) {
             return Prepared::Refused { above };
         }
-        self.open.retain(|open| *open != ballot && *open > standing.stamp());
+        self.open.retain(|open| *open != ballot && *open > row_stamp.stamp());
         self.open.push(ballot);
         if self.open.len() > MAX_OPEN {
             self.pinned = self.pinned.max(self.open.remove(0));
@@ -125,22 +125,22 @@ impl Acceptor {
     }
 
     /// Handles *accept* (phase 2): decides whether the row stamped `ballot`, whose condition was evaluated on `base`, may replace the
-    /// stored state `standing`. `lineage` is the merged lineage that the proposer collected in phase 1.
+    /// stored state `row_stamp`. `lineage` is the merged lineage that the proposer collected in phase 1.
     pub fn accept(
         &mut self,
         ballot: Stamp,
-        base: Standing,
+        base: RowStamp,
         lineage: &Lineage,
-        standing: Standing,
+        row_stamp: RowStamp,
     ) -> AcceptReply {
-        let above = standing.stamp().max(self.promised());
-        let outdated = match standing {
+        let above = row_stamp.stamp().max(self.promised());
+        let outdated = match row_stamp {
             // This same row is already stored, from a duplicate message or as a copy.
-            Standing::Row(stamp) if stamp == ballot => false,
+            RowStamp::Row(stamp) if stamp == ballot => false,
             // A row above the base that arrived after the promise is a copy of an unacknowledged write. It must not be overwritten all
             // the same, because a monotonic read may have returned it to a client.
-            Standing::Row(stamp) => stamp > ballot || stamp > base.stamp(),
-            Standing::Absent { floor } => floor >= ballot,
+            RowStamp::Row(stamp) => stamp > ballot || stamp > base.stamp(),
+            RowStamp::Absent { floor } => floor >= ballot,
         };
         if ballot < self.promised() || base.stamp() >= ballot || outdated {
             return AcceptReply::Refused { above };
@@ -178,13 +178,13 @@ impl Acceptor {
 
     /// Whether this acceptor can be deleted. The caller must ensure that the lineage is no longer needed, which is the case after an
     /// hour without change because no write keeps retrying for that long.
-    pub fn forget(&self, standing: Standing) -> Forget {
-        if standing.stamp() >= self.promised() {
+    pub fn forget(&self, row_stamp: RowStamp) -> Forget {
+        if row_stamp.stamp() >= self.promised() {
             return Forget::Now;
         }
-        match standing {
-            Standing::Row(_) => Forget::Keep,
-            Standing::Absent { .. } => Forget::WithFloor(self.promised()),
+        match row_stamp {
+            RowStamp::Row(_) => Forget::Keep,
+            RowStamp::Absent { .. } => Forget::WithFloor(self.promised()),
         }
     }
 }
@@ -198,10 +198,10 @@ mod tests {
         Stamp { micros, writer: 1 }
     }
 
-    const NOTHING: Standing = Standing::Absent { floor: Stamp::ZERO };
+    const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
-    fn prepare(acceptor: &mut Acceptor, ballot: u64, standing: Standing) -> Prepared {
-        acceptor.prepare(at(ballot), standing, true, false)
+    fn prepare(acceptor: &mut Acceptor, ballot: u64, row_stamp: RowStamp) -> Prepared {
+        acceptor.prepare(at(ballot), row_stamp, true, false)
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
         let none = Lineage::default();
         assert_eq!(acceptor.accept(at(4), NOTHING, &none, NOTHING), AcceptReply::Refused { above: at(5) });
         assert_eq!(acceptor.accept(at(5), NOTHING, &none, NOTHING), AcceptReply::Accepted);
-        let row = Standing::Row(at(5));
+        let row = RowStamp::Row(at(5));
         assert_eq!(acceptor.accept(at(5), NOTHING, &none, row), AcceptReply::Accepted, "a message twice");
         assert_eq!(prepare(&mut acceptor, 5, row), Prepared::Refused { above: at(5) });
         assert_eq!(prepare(&mut acceptor, 6, row), Prepared::Promised { settled: true });
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_row_that_fails_the_condition_costs_no_promise() {
         let mut acceptor = Acceptor::default();
-        let row = Standing::Row(at(3));
+        let row = RowStamp::Row(at(3));
         assert_eq!(acceptor.prepare(at(1), row, true, true), Prepared::Declined { settled: true });
         assert_eq!(acceptor.prepare(at(4), row, false, true), Prepared::Declined { settled: false });
         assert_eq!(acceptor, Acceptor::default());
@@ -235,15 +235,15 @@ mod tests {
     #[test]
     fn a_newer_row_or_floor_refuses() {
         let mut acceptor = Acceptor::default();
-        let (base, none) = (Standing::Row(at(3)), Lineage::default());
-        for standing in [Standing::Row(at(4)), Standing::Row(at(9)), Standing::Absent { floor: at(8) }] {
-            let reply = acceptor.accept(at(7), base, &none, standing);
-            assert_eq!(reply, AcceptReply::Refused { above: standing.stamp() });
+        let (base, none) = (RowStamp::Row(at(3)), Lineage::default());
+        for row_stamp in [RowStamp::Row(at(4)), RowStamp::Row(at(9)), RowStamp::Absent { floor: at(8) }] {
+            let reply = acceptor.accept(at(7), base, &none, row_stamp);
+            assert_eq!(reply, AcceptReply::Refused { above: row_stamp.stamp() });
         }
         assert_eq!(acceptor, Acceptor::default());
-        let refused = prepare(&mut acceptor, 7, Standing::Absent { floor: at(7) });
+        let refused = prepare(&mut acceptor, 7, RowStamp::Absent { floor: at(7) });
         assert_eq!(refused, Prepared::Refused { above: at(7) });
-        let collected = Standing::Absent { floor: at(3) };
+        let collected = RowStamp::Absent { floor: at(3) };
         assert_eq!(acceptor.accept(at(7), collected, &none, base), AcceptReply::Accepted);
     }
 
@@ -251,7 +251,7 @@ mod tests {
     fn a_copy_of_the_row_counts_only_if_nothing_higher_was_promised() {
         let mut acceptor = Acceptor::default();
         prepare(&mut acceptor, 9, NOTHING);
-        let reply = acceptor.accept(at(5), NOTHING, &Lineage::default(), Standing::Row(at(5)));
+        let reply = acceptor.accept(at(5), NOTHING, &Lineage::default(), RowStamp::Row(at(5)));
         assert_eq!(reply, AcceptReply::Refused { above: at(9) });
     }
 
@@ -275,17 +275,17 @@ mod tests {
         let mut acceptor = Acceptor::default();
         prepare(&mut acceptor, 5, NOTHING);
         assert_eq!(acceptor.forget(NOTHING), Forget::WithFloor(at(5)));
-        assert_eq!(acceptor.forget(Standing::Absent { floor: at(5) }), Forget::Now);
-        assert_eq!(acceptor.forget(Standing::Row(at(4))), Forget::Keep);
-        assert_eq!(acceptor.forget(Standing::Row(at(5))), Forget::Now);
+        assert_eq!(acceptor.forget(RowStamp::Absent { floor: at(5) }), Forget::Now);
+        assert_eq!(acceptor.forget(RowStamp::Row(at(4))), Forget::Keep);
+        assert_eq!(acceptor.forget(RowStamp::Row(at(5))), Forget::Now);
     }
 
     #[test]
     fn an_adopted_promise_is_kept_and_the_stored_form_does_not_change() {
         let (mut ours, mut theirs) = (Acceptor::default(), Acceptor::default());
         prepare(&mut ours, 2, NOTHING);
-        theirs.accept(at(4), Standing::Row(at(1)), &Lineage::default(), NOTHING);
-        prepare(&mut theirs, 5, Standing::Row(at(4)));
+        theirs.accept(at(4), RowStamp::Row(at(1)), &Lineage::default(), NOTHING);
+        prepare(&mut theirs, 5, RowStamp::Row(at(4)));
         assert!(ours.adopt(&theirs) && !ours.clone().adopt(&theirs));
         assert!(!ours.release(&[at(5)]));
         assert_eq!((ours.promised(), ours.lineage()), (at(5), theirs.lineage()));

@@ -6,7 +6,7 @@
 //! and are not recorded.
 
 use super::is_ballot;
-use super::standing::Standing;
+use super::row_stamp::RowStamp;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub const MAX_STEPS: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Step {
     pub stamp: Stamp,
-    pub base: Standing,
+    pub base: RowStamp,
 }
 
 /// The most recent steps of one row.
@@ -49,7 +49,7 @@ impl Lineage {
     pub fn push(&mut self, step: Step) {
         self.merge(&Self { steps: vec![step], cut: Stamp::ZERO });
         // No write between a row and its base was ever acknowledged, and `fate` skips that range.
-        if let Standing::Row(base) = step.base {
+        if let RowStamp::Row(base) = step.base {
             self.steps.retain(|other| other.stamp <= base || other.stamp >= step.stamp);
         }
     }
@@ -84,15 +84,15 @@ impl Lineage {
     ///
     /// `now` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
     /// still in flight. The result is final only once `now`, or a row built on it, is stored on a write quorum.
-    pub fn fate(&self, tried: Stamp, now: Standing) -> Fate {
-        if now == Standing::Row(tried) {
+    pub fn fate(&self, tried: Stamp, now: RowStamp) -> Fate {
+        if now == RowStamp::Row(tried) {
             return Fate::TookEffect;
         }
         if now.stamp() < tried {
             return Fate::Without;
         }
         // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
-        let (mut top, mut is_row) = (now.stamp(), matches!(now, Standing::Row(_)));
+        let (mut top, mut is_row) = (now.stamp(), matches!(now, RowStamp::Row(_)));
         let mut hidden = false;
         while top > tried {
             let step = self.up_to(top);
@@ -111,11 +111,11 @@ impl Lineage {
                 return Fate::Unknown;
             }
             (top, is_row) = match step.base {
-                Standing::Row(base) if base == tried && hidden => return Fate::Unknown,
-                Standing::Row(base) if base == tried => return Fate::TookEffect,
-                Standing::Row(base) => (base, true),
-                Standing::Absent { floor } if floor >= tried => return Fate::Unknown,
-                Standing::Absent { floor } => (floor, false),
+                RowStamp::Row(base) if base == tried && hidden => return Fate::Unknown,
+                RowStamp::Row(base) if base == tried => return Fate::TookEffect,
+                RowStamp::Row(base) => (base, true),
+                RowStamp::Absent { floor } if floor >= tried => return Fate::Unknown,
+                RowStamp::Absent { floor } => (floor, false),
             };
         }
         Fate::Without
@@ -137,7 +137,7 @@ mod tests {
     fn lineage(steps: &[(Stamp, Stamp)]) -> Lineage {
         let mut lineage = Lineage::default();
         for (stamp, base) in steps {
-            lineage.push(Step { stamp: *stamp, base: Standing::Row(*base) });
+            lineage.push(Step { stamp: *stamp, base: RowStamp::Row(*base) });
         }
         lineage
     }
@@ -146,7 +146,7 @@ mod tests {
     fn a_try_took_effect_if_something_was_built_on_it() {
         let c = conditional;
         let chain = lineage(&[(c(9), c(7)), (c(7), c(5)), (c(5), plain(1))]);
-        let now = Standing::Row(c(9));
+        let now = RowStamp::Row(c(9));
         for tried in [c(9), c(7), c(5), plain(1)] {
             assert_eq!(chain.fate(tried, now), Fate::TookEffect);
         }
@@ -159,34 +159,34 @@ mod tests {
     fn plain_writes_hide_whether_what_was_accepted_before_led_anywhere() {
         let c = conditional;
         let chain = lineage(&[(c(7), c(5)), (c(5), plain(1))]);
-        assert_eq!(chain.fate(c(5), Standing::Row(plain(8))), Fate::Unknown);
-        assert_eq!(chain.fate(c(6), Standing::Row(plain(8))), Fate::Without);
-        assert_eq!(chain.fate(plain(7), Standing::Row(plain(8))), Fate::Unseen);
-        assert_eq!(chain.fate(c(7), Standing::Row(plain(8))), Fate::Unseen);
-        assert_eq!(chain.fate(plain(3), Standing::Row(plain(8))), Fate::Without);
-        assert_eq!(lineage(&[]).fate(plain(3), Standing::Row(plain(8))), Fate::Unseen);
+        assert_eq!(chain.fate(c(5), RowStamp::Row(plain(8))), Fate::Unknown);
+        assert_eq!(chain.fate(c(6), RowStamp::Row(plain(8))), Fate::Without);
+        assert_eq!(chain.fate(plain(7), RowStamp::Row(plain(8))), Fate::Unseen);
+        assert_eq!(chain.fate(c(7), RowStamp::Row(plain(8))), Fate::Unseen);
+        assert_eq!(chain.fate(plain(3), RowStamp::Row(plain(8))), Fate::Without);
+        assert_eq!(lineage(&[]).fate(plain(3), RowStamp::Row(plain(8))), Fate::Unseen);
         let above = lineage(&[(c(9), plain(8)), (c(7), c(5)), (c(5), plain(1))]);
-        assert_eq!(above.fate(c(5), Standing::Row(c(9))), Fate::Unknown);
-        assert_eq!(above.fate(plain(8), Standing::Row(c(9))), Fate::TookEffect);
+        assert_eq!(above.fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
+        assert_eq!(above.fate(plain(8), RowStamp::Row(c(9))), Fate::TookEffect);
     }
 
     #[test]
     fn what_cannot_be_followed_is_unknown() {
         let c = conditional;
-        assert_eq!(lineage(&[]).fate(c(5), Standing::Row(c(9))), Fate::Unknown);
-        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(5), Standing::Row(c(9))), Fate::Unknown);
-        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(8), Standing::Row(c(9))), Fate::Without);
+        assert_eq!(lineage(&[]).fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
+        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(5), RowStamp::Row(c(9))), Fate::Unknown);
+        assert_eq!(lineage(&[(c(9), c(7))]).fate(c(8), RowStamp::Row(c(9))), Fate::Without);
         let mut long = Lineage::default();
         for micros in 10..300 {
-            long.push(Step { stamp: c(micros), base: Standing::Row(c(micros - 1)) });
+            long.push(Step { stamp: c(micros), base: RowStamp::Row(c(micros - 1)) });
         }
         assert_eq!(long.steps.len(), MAX_STEPS);
-        assert_eq!(long.fate(plain(5), Standing::Row(c(299))), Fate::Unknown);
-        assert_eq!(long.fate(c(290), Standing::Row(c(299))), Fate::TookEffect);
-        assert_eq!(long.fate(plain(290), Standing::Row(c(299))), Fate::Without);
+        assert_eq!(long.fate(plain(5), RowStamp::Row(c(299))), Fate::Unknown);
+        assert_eq!(long.fate(c(290), RowStamp::Row(c(299))), Fate::TookEffect);
+        assert_eq!(long.fate(plain(290), RowStamp::Row(c(299))), Fate::Without);
         let mut after_collection = Lineage::default();
-        after_collection.push(Step { stamp: c(9), base: Standing::Absent { floor: plain(6) } });
-        assert_eq!(after_collection.fate(plain(6), Standing::Row(c(9))), Fate::Unknown);
-        assert_eq!(after_collection.fate(plain(7), Standing::Row(c(9))), Fate::Without);
+        after_collection.push(Step { stamp: c(9), base: RowStamp::Absent { floor: plain(6) } });
+        assert_eq!(after_collection.fate(plain(6), RowStamp::Row(c(9))), Fate::Unknown);
+        assert_eq!(after_collection.fate(plain(7), RowStamp::Row(c(9))), Fate::Without);
     }
 }

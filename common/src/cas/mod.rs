@@ -17,14 +17,14 @@ mod acceptor;
 mod lineage;
 mod proposer;
 mod row;
-mod standing;
+mod row_stamp;
 mod token;
 
 pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
 pub use lineage::{Fate, Lineage, MAX_STEPS, Step};
 pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Sets, Stamped, Try};
 pub use row::{CasRow, Wanted};
-pub use standing::Standing;
+pub use row_stamp::RowStamp;
 pub use token::IdempotencyToken;
 
 use crate::schema::TableId;

@@ -9,7 +9,7 @@
 
 use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{Fate, Lineage};
-use super::standing::Standing;
+use super::row_stamp::RowStamp;
 use super::token::IdempotencyToken;
 use crate::id::NodeId;
 use crate::layout::{ConsistencyMode, QuorumState, Tracker, write_quorum};
@@ -179,13 +179,13 @@ pub struct Proposer<V> {
     tracker: Tracker,
     refused: Vec<NodeId>,
     /// Each node's state of the row, and whether the row is settled on that node.
-    held: Vec<(NodeId, Standing, bool)>,
+    held: Vec<(NodeId, RowStamp, bool)>,
     row: Option<V>,
-    standing: Standing,
+    row_stamp: RowStamp,
     lineage: Lineage,
 }
 
-const NOTHING: Standing = Standing::Absent { floor: Stamp::ZERO };
+const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
     /// Creates a proposer. `tried` is the refused plain write that this operation continues, which some node may hold.
@@ -206,7 +206,7 @@ impl<V: Stamped> Proposer<V> {
             refused: Vec::new(),
             held: Vec::new(),
             row: None,
-            standing: NOTHING,
+            row_stamp: NOTHING,
             lineage: Lineage::default(),
             tried,
         }
@@ -249,7 +249,7 @@ impl<V: Stamped> Proposer<V> {
         self.sets = sets;
         self.refused.clear();
         self.held.clear();
-        (self.row, self.standing, self.lineage) = (None, NOTHING, Lineage::default());
+        (self.row, self.row_stamp, self.lineage) = (None, NOTHING, Lineage::default());
         self.stage = Stage::Preparing;
     }
 
@@ -259,8 +259,8 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// The row's stamp according to the quorum, or the floor if there is no row. No version that the row has ever had is above it.
-    pub fn standing(&self) -> Stamp {
-        self.standing.stamp()
+    pub fn row_stamp(&self) -> Stamp {
+        self.row_stamp.stamp()
     }
 
     /// The stamp that the next ballot must exceed.
@@ -284,8 +284,8 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// The base and the lineage to send with *accept*.
-    pub fn accept(&self) -> (Standing, &Lineage) {
-        (self.standing, &self.lineage)
+    pub fn accept(&self) -> (RowStamp, &Lineage) {
+        (self.row_stamp, &self.lineage)
     }
 
     /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
@@ -319,9 +319,9 @@ impl<V: Stamped> Proposer<V> {
         if self.held.iter().any(|(other, _, _)| *other == node) || !self.tracker.nodes().any(|n| n == node) {
             return Next::Wait;
         }
-        let standing = row.as_ref().map_or(Standing::Absent { floor }, |row| Standing::Row(row.stamp()));
-        self.held.push((node, standing, settled));
-        self.standing = self.standing.merge(standing);
+        let row_stamp = row.as_ref().map_or(RowStamp::Absent { floor }, |row| RowStamp::Row(row.stamp()));
+        self.held.push((node, row_stamp, settled));
+        self.row_stamp = self.row_stamp.merge(row_stamp);
         self.lineage.merge(&lineage);
         match (&mut self.row, row) {
             (Some(ours), Some(theirs)) => ours.absorb(theirs),
@@ -383,9 +383,9 @@ impl<V: Stamped> Proposer<V> {
         for node in self.tracker.failed() {
             tracker.fail(node);
         }
-        for (node, standing, settled) in &self.held {
-            let same = match (standing, self.standing) {
-                (Standing::Absent { .. }, Standing::Absent { .. }) => true,
+        for (node, row_stamp, settled) in &self.held {
+            let same = match (row_stamp, self.row_stamp) {
+                (RowStamp::Absent { .. }, RowStamp::Absent { .. }) => true,
                 (ours, merged) => *ours == merged,
             };
             if same && *settled {
@@ -413,7 +413,7 @@ impl<V: Stamped> Proposer<V> {
         }
         let mut unknown = false;
         for tried in &self.tried {
-            match self.lineage.fate(tried.stamp, self.standing) {
+            match self.lineage.fate(tried.stamp, self.row_stamp) {
                 Fate::Without => {}
                 Fate::Unseen => unknown |= tried.may_have_stood(&self.sets),
                 Fate::Unknown => unknown = true,
@@ -431,9 +431,9 @@ impl<V: Stamped> Proposer<V> {
     /// Finds an attempt that took effect and carries this request's idempotency token, but was made by another proposer.
     fn done_before(&self) -> Option<Stamp> {
         let token = self.token?;
-        let row = matches!(self.standing, Standing::Row(_)).then(|| self.standing.stamp());
+        let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
         let is_other = |stamp: &Stamp| token.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
-        let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.standing) == Fate::TookEffect;
+        let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.row_stamp) == Fate::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
     }
 

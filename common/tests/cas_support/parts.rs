@@ -1,7 +1,7 @@
 //! What the model is made of: replicas, operations, messages, and the actions of whoever plays it.
 
 use super::history::{If, Outcome, Value};
-use hayloft_common::cas::{AcceptReply, Acceptor, Answer, Lineage, Proposer, Stamped, Standing, Try};
+use hayloft_common::cas::{AcceptReply, Acceptor, Answer, Lineage, Proposer, RowStamp, Stamped, Try};
 use hayloft_common::layout::Tracker;
 use hayloft_common::stamp::Stamp;
 
@@ -64,8 +64,8 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn standing(&self) -> Standing {
-        self.row.map_or(Standing::Absent { floor: self.floor }, |row| Standing::Row(row.stamp))
+    pub(super) fn row_stamp(&self) -> RowStamp {
+        self.row.map_or(RowStamp::Absent { floor: self.floor }, |row| RowStamp::Row(row.stamp))
     }
 
     pub(super) fn merge(&mut self, row: Row) {
@@ -129,7 +129,7 @@ pub(super) enum Body {
     },
     Accept {
         ballot: Stamp,
-        base: Standing,
+        base: RowStamp,
         lineage: Lineage,
         row: Row,
     },

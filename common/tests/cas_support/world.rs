@@ -8,8 +8,8 @@
 use super::history::{If, Outcome, Seen, is_linearizable};
 use super::parts::{Action, Body, Broken, Layout, Message, Op, Plan, Replica, Row, Run};
 use hayloft_common::cas::{
-    Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer, Sets,
-    Standing, Try, ballot,
+    Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer,
+    RowStamp, Sets, Try, ballot,
 };
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
@@ -286,7 +286,7 @@ impl World {
         let broken = self.broken;
         let replica = &mut self.replicas[message.node];
         let reply = |body| Some(Message { body, ..message.clone() });
-        let standing = replica.standing();
+        let row_stamp = replica.row_stamp();
         if message.epoch != replica.epoch {
             let stamp = match &message.body {
                 Body::Write(row) => row.stamp,
@@ -297,13 +297,13 @@ impl World {
         }
         match message.body.clone() {
             Body::Write(row) => {
-                let blocked = match standing {
-                    Standing::Row(stamp) => stamp > row.stamp,
-                    Standing::Absent { floor } => floor >= row.stamp,
+                let blocked = match row_stamp {
+                    RowStamp::Row(stamp) => stamp > row.stamp,
+                    RowStamp::Absent { floor } => floor >= row.stamp,
                 };
                 let ignores = matches!(broken, Broken::PlainIgnoresPromises | Broken::NoNewerRowCheck);
                 let admitted = if ignores { Ok(()) } else { replica.acceptor.admits(row.stamp) };
-                let done = if blocked { Err(standing.stamp()) } else { admitted };
+                let done = if blocked { Err(row_stamp.stamp()) } else { admitted };
                 if done.is_ok() {
                     replica.write(row);
                 }
@@ -312,19 +312,19 @@ impl World {
             Body::Prepare { ballot, hint } => {
                 let fails = !hint.holds(replica.row.and_then(|row| row.value));
                 let direct = replica.direct || broken == Broken::SettledByCopies;
-                let answer = replica.acceptor.prepare(ballot, standing, direct, fails);
+                let answer = replica.acceptor.prepare(ballot, row_stamp, direct, fails);
                 let lineage = replica.acceptor.lineage().clone();
                 let (row, floor) = (replica.row, replica.floor);
                 reply(Body::Promise { ballot, answer: Answer { reply: answer, row, floor, lineage } })
             }
             Body::Accept { ballot, base, lineage, row } => {
-                let standing = match standing {
-                    Standing::Row(stamp) if broken == Broken::NoNewerRowCheck && stamp < ballot => {
-                        Standing::Absent { floor: Stamp::ZERO }
+                let row_stamp = match row_stamp {
+                    RowStamp::Row(stamp) if broken == Broken::NoNewerRowCheck && stamp < ballot => {
+                        RowStamp::Absent { floor: Stamp::ZERO }
                     }
-                    standing => standing,
+                    row_stamp => row_stamp,
                 };
-                let answer = replica.acceptor.accept(ballot, base, &lineage, standing);
+                let answer = replica.acceptor.accept(ballot, base, &lineage, row_stamp);
                 if answer == AcceptReply::Accepted {
                     replica.write(row);
                 }
@@ -492,7 +492,7 @@ impl World {
 
     fn forget(&mut self, node: usize) {
         let replica = &mut self.replicas[node];
-        match replica.acceptor.forget(replica.standing()) {
+        match replica.acceptor.forget(replica.row_stamp()) {
             Forget::Now => replica.acceptor = Acceptor::default(),
             Forget::WithFloor(floor) => {
                 replica.floor = replica.floor.max(floor);
@@ -521,13 +521,13 @@ impl World {
     pub(crate) fn tidy(&mut self) {
         let (ops, replicas) = (&self.ops, &self.replicas);
         self.messages.retain(|message| {
-            let standing = replicas[message.node].standing();
+            let row_stamp = replicas[message.node].row_stamp();
             let promised = replicas[message.node].acceptor.promised();
             let is_over = ops[message.op].run == Run::Ended;
             match &message.body {
-                Body::Prepare { ballot, .. } if is_over => *ballot > standing.stamp() && *ballot > promised,
-                Body::Accept { ballot, .. } if is_over => *ballot > standing.stamp() && *ballot >= promised,
-                Body::Write(row) if is_over => row.stamp > standing.stamp() && row.stamp >= promised,
+                Body::Prepare { ballot, .. } if is_over => *ballot > row_stamp.stamp() && *ballot > promised,
+                Body::Accept { ballot, .. } if is_over => *ballot > row_stamp.stamp() && *ballot >= promised,
+                Body::Write(row) if is_over => row.stamp > row_stamp.stamp() && row.stamp >= promised,
                 Body::Release(ballots) => ballots.contains(&promised),
                 _ => true,
             }
@@ -545,7 +545,7 @@ impl World {
         if set.iter().any(|n| self.replicas[*n].epoch != self.epoch) {
             return;
         }
-        let behind = set.iter().filter(|n| self.replicas[**n].standing().stamp() < self.acked).count();
+        let behind = set.iter().filter(|n| self.replicas[**n].row_stamp().stamp() < self.acked).count();
         let quorum = majority(set.len());
         assert!(behind < quorum, "a read quorum misses an acknowledged write: {self:#?}");
     }

@@ -222,7 +222,7 @@ impl Conditional for ConditionalCalls {
     }
 
     fn standing(&self) -> Stamp {
-        self.0.standing()
+        self.0.row_stamp()
     }
 
     fn was_tried(&self) -> bool {

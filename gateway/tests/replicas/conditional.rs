@@ -179,7 +179,7 @@ impl Conditional for Operation {
     }
 
     fn standing(&self) -> Stamp {
-        self.proposer.standing()
+        self.proposer.row_stamp()
     }
 
     fn was_tried(&self) -> bool {

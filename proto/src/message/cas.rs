@@ -5,7 +5,7 @@
 
 use super::message;
 use super::table::{ReadRow, RowBytes};
-use hayloft_common::cas::{AcceptReply, Lineage, Prepared, Standing, Wanted};
+use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::layout::Partition;
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub struct PrepareRowReply {
 pub struct AcceptRow {
     pub ballot: Stamp,
     /// What the row was judged on.
-    pub base: Standing,
+    pub base: RowStamp,
     pub lineage: Lineage,
     /// First the row itself, stamped with the ballot; then rows of the same partition that go along, which are merged. Those that have
     /// another stamp belong to an earlier try, or tell nodes that may have missed it what is there.

@@ -10,7 +10,7 @@ use super::stored::{self, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, with_row};
 use crate::meta::{Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, Stamped as _, Standing};
+use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _};
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
@@ -21,7 +21,7 @@ use serde_bytes::ByteBuf;
 /// What is stored of a row.
 struct Held {
     row: Option<CasRow>,
-    standing: Standing,
+    row_stamp: RowStamp,
     direct: bool,
 }
 
@@ -41,10 +41,10 @@ impl Tables {
             other => return Err(TablesError::NotCasTable(other)),
         };
         let held = if let Some((row, stored)) = found {
-            Held { standing: Standing::Row(row.stamp()), direct: stored.direct, row: Some(row) }
+            Held { row_stamp: RowStamp::Row(row.stamp()), direct: stored.direct, row: Some(row) }
         } else {
             let floor = self.floor(overlay, ask.table, &ask.partition_key)?.unwrap_or(Stamp::ZERO);
-            Held { row: None, standing: Standing::Absent { floor }, direct: false }
+            Held { row: None, row_stamp: RowStamp::Absent { floor }, direct: false }
         };
         Ok((key, held))
     }
@@ -59,10 +59,10 @@ impl Tables {
         let key = promise_key(ask.row.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
         let fails = !ask.wanted.is_met(held.row.as_ref());
-        let reply = acceptor.prepare(ask.ballot, held.standing, held.direct, fails);
-        let floor = match held.standing {
-            Standing::Absent { floor } => floor,
-            Standing::Row(_) => Stamp::ZERO,
+        let reply = acceptor.prepare(ask.ballot, held.row_stamp, held.direct, fails);
+        let floor = match held.row_stamp {
+            RowStamp::Absent { floor } => floor,
+            RowStamp::Row(_) => Stamp::ZERO,
         };
         if matches!(reply, Prepared::Refused { .. }) {
             let lineage = Lineage::default();
@@ -72,7 +72,7 @@ impl Tables {
             save(overlay, key, &acceptor);
         }
         let mut along = Vec::new();
-        for sort_key in acceptor.along(held.standing.stamp()) {
+        for sort_key in acceptor.along(held.row_stamp.stamp()) {
             let key = self.key(&ask.row.partition_key, sort_key);
             let row = stored::load::<ObjectRow>(&*overlay, key.as_bytes())?;
             along.extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
@@ -100,7 +100,7 @@ impl Tables {
         let (key, held) = self.held(overlay, &ask)?;
         let key = promise_key(first.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        let reply = acceptor.accept(*ballot, *base, lineage, held.standing);
+        let reply = acceptor.accept(*ballot, *base, lineage, held.row_stamp);
         if reply != AcceptReply::Accepted {
             return Ok(reply);
         }
@@ -109,7 +109,7 @@ impl Tables {
             along.extend(self.take_along(overlay, other, *ballot, now_ms)?);
         }
         acceptor.note_along(*ballot, along);
-        if held.standing != Standing::Row(*ballot) {
+        if held.row_stamp != RowStamp::Row(*ballot) {
             match first.table {
                 TableId::Object => self.apply_row::<ObjectRow>(overlay, How::Accept, &first.bytes, now_ms)?,
                 _ => self.apply_row::<AliasRow>(overlay, How::Accept, &first.bytes, now_ms)?,
@@ -192,7 +192,7 @@ impl Tables {
         let Some(stored) = overlay.get(Space::Promise, key)? else { return Ok(true) };
         let Some(ask) = row_of(key).filter(|_| stored == value) else { return Ok(false) };
         let (_, held) = self.held(overlay, &ask)?;
-        match read(&stored)?.forget(held.standing) {
+        match read(&stored)?.forget(held.row_stamp) {
             Forget::Keep => return Ok(false),
             // A floor in the future would make plain writes of all rows go above it.
             Forget::WithFloor(stamp) if stamp.micros / 1000 > now_ms => return Ok(false),
@@ -217,5 +217,5 @@ pub fn unsettled(
     let Some(ask) = row_of(key) else { return Ok(None) };
     let overlay = Overlay::new(view);
     let (_, held) = tables.held(&overlay, &ask)?;
-    Ok((read(value)?.forget(held.standing) == Forget::Keep).then_some(ask))
+    Ok((read(value)?.forget(held.row_stamp) == Forget::Keep).then_some(ask))
 }

@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 /// A row's stamp, or the floor if there is no row. Encoded as a pair: whether the row exists, and the stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "(bool, Stamp)", from = "(bool, Stamp)")]
-pub enum Standing {
+pub enum RowStamp {
     /// A row with this stamp; it may be a tombstone.
     Row(Stamp),
     /// No row. Tombstones with stamps up to `floor` may have been garbage collected.
     Absent { floor: Stamp },
 }
 
-impl From<Standing> for (bool, Stamp) {
-    fn from(standing: Standing) -> Self {
-        (matches!(standing, Standing::Row(_)), standing.stamp())
+impl From<RowStamp> for (bool, Stamp) {
+    fn from(row_stamp: RowStamp) -> Self {
+        (matches!(row_stamp, RowStamp::Row(_)), row_stamp.stamp())
     }
 }
 
-impl From<(bool, Stamp)> for Standing {
+impl From<(bool, Stamp)> for RowStamp {
     fn from((is_row, stamp): (bool, Stamp)) -> Self {
         if is_row { Self::Row(stamp) } else { Self::Absent { floor: stamp } }
     }
 }
 
-impl Standing {
+impl RowStamp {
     /// The highest stamp known for the row. A new write must exceed it.
     pub fn stamp(self) -> Stamp {
         match self {
