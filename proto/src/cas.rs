@@ -19,10 +19,10 @@
 //!
 //! For objects, the gateway runs this loop in `gateway/src/rows/conditional.rs`.
 
-mod along;
+mod companions;
 mod put;
 
-pub use along::Along;
+pub use companions::CompanionRows;
 pub use put::{Put, put};
 
 use crate::body::Body;
@@ -120,7 +120,7 @@ pub struct Operation {
     nodes: Vec<NodeId>,
     prepared_at: Duration,
     prepared_ms: u64,
-    along: Along,
+    companion_rows: CompanionRows,
     pauses: u32,
     /// The attempts in this step that ended in a layout change or without a quorum.
     rounds: usize,
@@ -145,7 +145,9 @@ impl Operation {
             clock: clock.clone(),
             read,
             wanted,
-            along: Along::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone()))),
+            companion_rows: CompanionRows::new(
+                tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())),
+            ),
             proposer: Proposer::new(tried.and_then(|tried| tried.what.into_iter().next())),
             epoch: 0,
             nodes: Vec::new(),
@@ -191,7 +193,7 @@ impl Operation {
     /// Sets the compensating rows to write if the condition fails after an attempt was sent, because a node may have stored that
     /// attempt's companion rows. They must be in the same partition, and replace those of any previous call.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.along.withdraw(rows);
+        self.companion_rows.withdraw(rows);
     }
 
     /// Whether some node may hold the row of an earlier attempt. That node may have started to garbage collect the attempt's version, so
@@ -225,7 +227,7 @@ impl Operation {
         let next = self.proposer.judged(Condition::Holds);
         let next = match next {
             Next::Accept(_) => {
-                let rows = self.along.write(self.stamp(), rows);
+                let rows = self.companion_rows.write(self.stamp(), rows);
                 self.accept(rows).await?
             }
             other => other,
@@ -296,7 +298,7 @@ impl Operation {
                 }
                 Next::Accept(what) => {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
-                    let rows = self.row().map(|row| self.along.stay(row, what, stamp, was_tried));
+                    let rows = self.row().map(|row| self.companion_rows.stay(row, what, stamp, was_tried));
                     let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
                     self.accept(rows).await?
                 }
@@ -332,7 +334,7 @@ impl Operation {
             let message = Arc::new(PrepareRow { row: self.read.clone(), ballot, wanted });
             let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
             let (mut moves, mut errors) = (Moves::default(), Vec::new());
-            let mut along: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
+            let mut companion_rows: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
             // Slow nodes get the full timeout only as long as every reply is a promise.
             let (mut next, mut patient) = (Next::Wait, true);
             while next == Next::Wait {
@@ -345,7 +347,7 @@ impl Operation {
                 let answer = result.and_then(|(reply, _)| {
                     let row = reply.row.map(|row| CasRow::decode(self.read.table, &row)).transpose();
                     let row = row.map_err(|e| RpcError::internal(e.to_string()))?.flatten();
-                    along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
+                    companion_rows.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
                     Ok(Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage })
                 });
                 next = match answer {
@@ -357,7 +359,7 @@ impl Operation {
                 };
             }
             if let Some(next) = self.after(next, &moves, errors).await? {
-                self.build_on(along, next == Next::Judge).await?;
+                self.build_on(companion_rows, next == Next::Judge).await?;
                 return Ok(next);
             }
         }
@@ -367,10 +369,10 @@ impl Operation {
     /// caller could read companion rows that are older than the row itself, and decide on them.
     async fn build_on(&mut self, told: Vec<(Stamp, Vec<RowBytes>)>, is_judged: bool) -> Result<(), CasError> {
         let Some(row) = self.proposer.row().filter(|_| !self.proposer.is_settled()) else {
-            self.along.build_on_settled();
+            self.companion_rows.build_on_settled();
             return Ok(());
         };
-        let rows = self.along.build_on(row, told, self.proposer.ballot());
+        let rows = self.companion_rows.build_on(row, told, self.proposer.ballot());
         if rows.is_empty() || !is_judged {
             return Ok(());
         }

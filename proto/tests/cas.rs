@@ -64,7 +64,7 @@ impl State {
             row: row.map(|row| row.encode().into()),
             floor: Stamp::ZERO,
             lineage: self.acceptor.lineage().clone(),
-            along: Vec::new(),
+            companion_rows: Vec::new(),
         }
     }
 

@@ -59,17 +59,17 @@ pub struct Acceptor {
     open: Vec<Stamp>,
     lineage: Lineage,
     #[serde(default, skip_serializing_if = "Along::is_empty")]
-    along: Along,
+    companion_keys: CompanionKeys,
 }
 
 /// The companion rows of the last accepted row: the other rows that were written in its transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Along {
+struct CompanionKeys {
     stamp: Stamp,
     sort_keys: Vec<serde_bytes::ByteBuf>,
 }
 
-impl Along {
+impl CompanionKeys {
     fn is_empty(&self) -> bool {
         self.sort_keys.is_empty()
     }
@@ -90,16 +90,16 @@ impl Acceptor {
     }
 
     /// Records the sort keys of the companion rows of the row accepted at `ballot`.
-    pub fn note_along(&mut self, ballot: Stamp, sort_keys: Vec<Vec<u8>>) {
+    pub fn record_companions(&mut self, ballot: Stamp, sort_keys: Vec<Vec<u8>>) {
         let sort_keys: Vec<_> = sort_keys.into_iter().map(serde_bytes::ByteBuf::from).collect();
         let stamp = if sort_keys.is_empty() { Stamp::ZERO } else { ballot };
-        self.along = Along { stamp, sort_keys };
+        self.companion_keys = CompanionKeys { stamp, sort_keys };
     }
 
     /// The sort keys of the companions of the row stamped `row`. Empty unless that row was the last one accepted here.
-    pub fn along(&self, row: Stamp) -> impl Iterator<Item = &[u8]> {
-        let is_it = self.along.stamp == row;
-        self.along.sort_keys.iter().filter(move |_| is_it).map(|key| &key[..])
+    pub fn companion_keys(&self, row: Stamp) -> impl Iterator<Item = &[u8]> {
+        let is_it = self.companion_keys.stamp == row;
+        self.companion_keys.sort_keys.iter().filter(move |_| is_it).map(|key| &key[..])
     }
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.

@@ -9,7 +9,7 @@ use hayloft_common::cas::{
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway::store::{Conditional, ConditionalError, StoreError, Tried};
-use hayloft_proto::cas::{Along, Found};
+use hayloft_proto::cas::{CompanionRows, Found};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ pub(super) struct Operation {
     read: ReadRow,
     wanted: Wanted,
     proposer: Proposer<CasRow>,
-    along: Along,
+    along: CompanionRows,
     mark: Option<IdempotencyToken>,
     tries: u32,
 }
@@ -37,7 +37,7 @@ impl Operation {
         floor: Stamp,
         tried: Option<Tried>,
     ) -> Self {
-        let along = Along::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
+        let along = CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
         let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
         proposer.raise(floor);
         Self { state, clock, read, wanted, proposer, along, mark: None, tries: 0 }
@@ -100,7 +100,7 @@ impl Operation {
         let (mut next, mut along) = (Next::Wait, Vec::new());
         for (node, reply) in sent.map_err(|e| self.failed(e))? {
             let row = reply.row.and_then(|row| CasRow::decode(self.read.table, &row).unwrap());
-            along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
+            along.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
             let answer = Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
             next = self.proposer.on_prepare(State::id(node), ballot, answer);
             if next != Next::Wait {

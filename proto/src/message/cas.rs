@@ -32,7 +32,7 @@ pub struct PrepareRowReply {
     pub lineage: Lineage,
     /// Rows that were written along with this one when it was accepted here, as they are now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub along: Vec<RowBytes>,
+    pub companion_rows: Vec<RowBytes>,
 }
 
 /// Second phase: store rows, all or none, in one transaction.

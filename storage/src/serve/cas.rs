@@ -26,7 +26,7 @@ impl Service {
         let mut prepared =
             done.prepared.ok_or_else(|| RpcError::internal("the prepare request produced no result"))?;
         if self.node.control.sabotage.ignore_changes {
-            prepared.along.clear();
+            prepared.companion_rows.clear();
         }
         reply(&prepared)
     }

@@ -66,19 +66,20 @@ impl Tables {
         };
         if matches!(reply, Prepared::Refused { .. }) {
             let lineage = Lineage::default();
-            return Ok(PrepareRowReply { reply, row: None, floor, lineage, along: Vec::new() });
+            return Ok(PrepareRowReply { reply, row: None, floor, lineage, companion_rows: Vec::new() });
         }
         if matches!(reply, Prepared::Promised { .. }) {
             save(overlay, key, &acceptor);
         }
-        let mut along = Vec::new();
-        for sort_key in acceptor.along(held.row_stamp.stamp()) {
+        let mut companion_rows = Vec::new();
+        for sort_key in acceptor.companion_rows(held.row_stamp.stamp()) {
             let key = self.key(&ask.row.partition_key, sort_key);
             let row = stored::load::<ObjectRow>(&*overlay, key.as_bytes())?;
-            along.extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
+            companion_rows
+                .extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
         }
         let row = held.row.map(|row| ByteBuf::from(row.encode()));
-        Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), along })
+        Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), companion_rows })
     }
 
     /// Second phase. After an error, or a refusal, the caller discards the request.
@@ -104,11 +105,11 @@ impl Tables {
         if reply != AcceptReply::Accepted {
             return Ok(reply);
         }
-        let mut along = Vec::new();
+        let mut companion_rows = Vec::new();
         for other in others {
-            along.extend(self.take_along(overlay, other, *ballot, now_ms)?);
+            companion_rows.extend(self.apply_companion(overlay, other, *ballot, now_ms)?);
         }
-        acceptor.note_along(*ballot, along);
+        acceptor.record_companions(*ballot, companion_rows);
         if held.row_stamp != RowStamp::Row(*ballot) {
             match first.table {
                 TableId::Object => self.apply_row::<ObjectRow>(overlay, How::Accept, &first.bytes, now_ms)?,
@@ -120,7 +121,7 @@ impl Tables {
     }
 
     /// Takes a row that comes along with an accept, perhaps since an earlier try. The sort key, if it is an object's.
-    fn take_along(
+    fn apply_companion(
         self,
         overlay: &mut Overlay<'_>,
         row: &RowBytes,
@@ -153,7 +154,7 @@ impl Tables {
         }
         let key = promise_key(TableId::Object, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        acceptor.note_along(marker.stamp, vec![marker.sort_key()]);
+        acceptor.record_companions(marker.stamp, vec![marker.sort_key()]);
         save(overlay, key, &acceptor);
         Ok(None)
     }

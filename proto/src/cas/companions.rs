@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 
 /// Tracks the companion rows of one operation across all its attempts.
 #[derive(Default)]
-pub struct Along {
+pub struct CompanionRows {
     /// The stamp and the companion rows of each attempt that was sent.
     tries: Vec<(Stamp, Vec<RowBytes>)>,
     /// The compensating rows to write if the operation fails after an attempt was sent.
@@ -23,7 +23,7 @@ pub struct Along {
     found: Vec<RowBytes>,
 }
 
-impl Along {
+impl CompanionRows {
     /// `tried` holds the stamp and the companion rows of the plain write that the operation continues, if any.
     pub fn new(tried: Option<(Stamp, Vec<RowBytes>)>) -> Self {
         Self { tries: tried.into_iter().collect(), ..Self::default() }
@@ -144,7 +144,7 @@ mod tests {
         for rows in [told.each_ref().map(bytes), [&told[1], &told[0]].map(bytes)] {
             let current = CasRow::Object(row(Slot::Null, found, false));
             let told = vec![(found, rows.to_vec()), (found, rows.to_vec())];
-            let built_on = Along::default().build_on(&current, told, ballot);
+            let built_on = CompanionRows::default().build_on(&current, told, ballot);
             assert_eq!(built_on, [bytes(&row(Slot::KEPT_NULL, ballot.before(), false))]);
         }
     }
