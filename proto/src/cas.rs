@@ -73,7 +73,7 @@ pub enum Why {
 
 /// The result of one step of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum StepOutcome {
     /// The caller must evaluate the condition on [`Operation::row`].
     Row,
     /// The operation has ended.
@@ -203,7 +203,7 @@ impl Operation {
     }
 
     /// Runs the prepare phase, which reads the current row. One round trip.
-    pub async fn prepare(&mut self) -> Result<Found, CasError> {
+    pub async fn prepare(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         self.drive(Next::Again).await
     }
@@ -211,8 +211,8 @@ impl Operation {
     /// Commits `rows` in one transaction, after the caller has found that the condition holds. One round trip.
     ///
     /// The first row is the target and must be stamped with [`Operation::stamp`]. The others are companion rows in the same partition,
-    /// which replicas merge. Returns [`Found::Row`] if another write intervened.
-    pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, CasError> {
+    /// which replicas merge. Returns [`StepOutcome::Row`] if another write intervened.
+    pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, CasError> {
         self.begin();
         let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
@@ -236,8 +236,8 @@ impl Operation {
     }
 
     /// Makes a failed condition final. This takes no message if the row is settled on a quorum, and otherwise one round trip to rewrite
-    /// it. Returns [`Found::Row`] if another write intervened.
-    pub async fn fail(&mut self) -> Result<Found, CasError> {
+    /// it. Returns [`StepOutcome::Row`] if another write intervened.
+    pub async fn fail(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         let next = if self.is_stale() {
             self.proposer.restart();
@@ -257,7 +257,7 @@ impl Operation {
     }
 
     /// Rewrites the current row under the ballot, whatever it holds.
-    async fn rewrite(&mut self) -> Result<Found, CasError> {
+    async fn rewrite(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         let next = self.proposer.rewrite();
         self.drive(next).await
@@ -275,17 +275,17 @@ impl Operation {
     }
 
     /// Follows the proposer's instructions until the operation ends or the caller must evaluate the condition.
-    async fn drive(&mut self, mut next: Next) -> Result<Found, CasError> {
+    async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, CasError> {
         loop {
             next = match next {
-                Next::Judge => return Ok(Found::Row),
+                Next::Judge => return Ok(StepOutcome::Row),
                 Next::Over(end) => {
                     if matches!(end, End::Written(_)) {
                         // The unused ballots are all below the stored row, so their promises need no release.
                         self.proposer.take_unused();
                     }
                     self.release();
-                    return Ok(Found::Over(end));
+                    return Ok(StepOutcome::Over(end));
                 }
                 Next::Again => self.ask().await?,
                 Next::Restart => {
@@ -294,7 +294,7 @@ impl Operation {
                 }
                 Next::Accept(Accept::Same) if self.cluster.skips_write_back() => {
                     self.release();
-                    return Ok(Found::Over(End::Failed));
+                    return Ok(StepOutcome::Over(End::Failed));
                 }
                 Next::Accept(what) => {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
@@ -525,11 +525,11 @@ pub async fn compare_and_set(
     let mut found = operation.prepare().await?;
     loop {
         found = match found {
-            Found::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
-            Found::Row if judge(operation.row()) == Condition::Holds => {
+            StepOutcome::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
+            StepOutcome::Row if judge(operation.row()) == Condition::Holds => {
                 operation.write(make(operation.stamp())).await?
             }
-            Found::Row => operation.fail().await?,
+            StepOutcome::Row => operation.fail().await?,
         };
     }
 }
@@ -543,7 +543,7 @@ pub async fn look(
 ) -> Result<Option<CasRow>, CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Never, None);
     let mut found = operation.prepare().await?;
-    while found == Found::Row {
+    while found == StepOutcome::Row {
         found = operation.fail().await?;
     }
     Ok(operation.row().cloned())
@@ -553,7 +553,7 @@ pub async fn look(
 pub async fn rewrite(cluster: &Arc<Cluster>, clock: &HybridClock, read: ReadRow) -> Result<(), CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Anything, None);
     let mut found = operation.prepare().await?;
-    while found == Found::Row {
+    while found == StepOutcome::Row {
         found = operation.rewrite().await?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use hayloft_common::layout::{
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::body::Body;
-use hayloft_proto::cas::{self, Found, Operation, Put, Why};
+use hayloft_proto::cas::{self, Operation, Put, StepOutcome, Why};
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -275,18 +275,18 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
 async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
-    assert_eq!(operation.prepare().await.unwrap(), Found::Row);
+    assert_eq!(operation.prepare().await.unwrap(), StepOutcome::Row);
     let first = operation.stamp();
     for node in &world.nodes {
         node.with(|state| state.layout = Some(layouts().1));
     }
     let rows = |stamp| vec![bytes(&alias("name", stamp, 1))];
-    assert_eq!(operation.write(rows(first)).await.unwrap(), Found::Row, "it has to be judged again");
+    assert_eq!(operation.write(rows(first)).await.unwrap(), StepOutcome::Row, "it has to be judged again");
     // Whoever was not heard of any more may have taken it.
     assert!(operation.stamp() > first && operation.was_tried());
     assert!(world.holders(&alias("name", first, 1)).is_empty());
     let second = operation.stamp();
-    assert_eq!(operation.write(rows(second)).await.unwrap(), Found::Over(End::Written(second)));
+    assert_eq!(operation.write(rows(second)).await.unwrap(), StepOutcome::Over(End::Written(second)));
     world.until(|world| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
 
@@ -330,7 +330,7 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     };
     assert!(carry_on(0).was_tried() && !carry_on(1).was_tried());
     let mut first = carry_on(0);
-    assert_eq!(first.prepare().await.unwrap(), Found::Over(End::Written(stamp)), "it took effect");
+    assert_eq!(first.prepare().await.unwrap(), StepOutcome::Over(End::Written(stamp)), "it took effect");
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));
     }

@@ -10,7 +10,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row as _, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::cas::{self, Found, Operation, Put};
+use hayloft_proto::cas::{self, Operation, Put, StepOutcome};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_storage::meta::Space;
@@ -172,7 +172,7 @@ fn a_plain_write_between_the_phases_is_not_lost() {
         let cluster = TestCluster::start(hasty()).await;
         let node = cluster.client().clone();
         let mut creation = operation(&node, Wanted::Nothing);
-        assert_eq!(creation.prepare().await.unwrap(), Found::Row);
+        assert_eq!(creation.prepare().await.unwrap(), StepOutcome::Row);
         assert!(creation.row().is_none());
         // A clock that is behind the promise: told so, and written above it.
         let place = Hash::of(&deleted(KEY, 0).partition_key());
@@ -182,9 +182,9 @@ fn a_plain_write_between_the_phases_is_not_lost() {
         assert_eq!(newest, creation.stamp());
         put(&node, Some(7), &clock()).await;
         let rows = number(8, creation.stamp());
-        assert_eq!(creation.write(rows).await.unwrap(), Found::Row, "it has to be judged again");
+        assert_eq!(creation.write(rows).await.unwrap(), StepOutcome::Row, "it has to be judged again");
         assert_eq!(value(creation.row()), Some(7));
-        assert_eq!(creation.fail().await.unwrap(), Found::Over(End::Failed));
+        assert_eq!(creation.fail().await.unwrap(), StepOutcome::Over(End::Failed));
         assert_eq!(read(&node).await, Some(7));
     });
 }

@@ -15,7 +15,7 @@ use hayloft_common::schema::{
 };
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::body::Body;
-use hayloft_proto::cas::{Found, Operation};
+use hayloft_proto::cas::{Operation, StepOutcome};
 use hayloft_proto::fanout;
 use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
 use hayloft_storage::meta::Space;
@@ -147,7 +147,7 @@ fn a_kept_version_is_not_given_up_under_who_changes_it() {
         };
         let clock = HybridClock::new(Env::real());
         let mut change = Operation::new(cluster.client(), &clock, read, Wanted::Anything, None);
-        assert_eq!(change.prepare().await.unwrap(), Found::Row);
+        assert_eq!(change.prepare().await.unwrap(), StepOutcome::Row);
         let gone = vec![row_bytes(&kept(deleted("k", 0), Stamp { micros: 30, writer: 1 }))];
         let write = WriteRows { mode: WriteMode::Merge, rows: gone };
         let one = cluster.machines[2].node();
@@ -158,7 +158,7 @@ fn a_kept_version_is_not_given_up_under_who_changes_it() {
         let stamp = change.stamp();
         let found = change.write(vec![row_bytes(&head(stamp)), row_bytes(&live(stamp))]).await.unwrap();
         let has_blocks = cluster.up().all(|node| rows(node, TableId::BlockRef) == (1, 1));
-        assert!(found == Found::Row || has_blocks, "{found:?}");
+        assert!(found == StepOutcome::Row || has_blocks, "{found:?}");
     });
 }
 

@@ -13,7 +13,7 @@ use crate::store::{Put, Tried};
 use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::schema::place_of;
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::cas::Found;
+use hayloft_proto::cas::StepOutcome;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 
 /// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
@@ -129,11 +129,13 @@ impl Rows {
         let mut found = operation.prepare().await?;
         loop {
             found = match found {
-                Found::Row if judge(operation.row()) => operation.write(make(operation.stamp())).await?,
-                Found::Row => operation.fail().await?,
-                Found::Over(End::Written(_)) => return Ok(Ended::Written),
-                Found::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
-                Found::Over(End::Unknown) => {
+                StepOutcome::Row if judge(operation.row()) => {
+                    operation.write(make(operation.stamp())).await?
+                }
+                StepOutcome::Row => operation.fail().await?,
+                StepOutcome::Over(End::Written(_)) => return Ok(Ended::Written),
+                StepOutcome::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
+                StepOutcome::Over(End::Unknown) => {
                     return Err(DomainError::Overtaken);
                 }
             };

@@ -21,7 +21,7 @@ use crate::store::{Conditional, ConditionalError, StoreError, row_bytes};
 use hayloft_common::cas::{CasRow, End, IdempotencyToken};
 use hayloft_common::schema::{ObjectRow, Slot};
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::cas::Found;
+use hayloft_proto::cas::StepOutcome;
 use hayloft_proto::message::table::RowBytes;
 use std::convert::Infallible;
 use tokio::time::Instant;
@@ -221,7 +221,7 @@ impl ConditionalWrite {
                 Step::Abort(value) => {
                     let since = self.turn.now();
                     let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
-                    if found == Found::Over(End::Failed) {
+                    if found == StepOutcome::Over(End::Failed) {
                         self.acting = None;
                         return Ok(Outcome::Aborted(value));
                     }
@@ -292,7 +292,7 @@ impl ConditionalWrite {
         self.first_sent.get_or_insert(since);
         let mut result = self.operation.write(rows).await;
         let deadline = Instant::now() + OUTCOME_TIMEOUT;
-        let is_unknown = |result: &Result<Found, ConditionalError>| {
+        let is_unknown = |result: &Result<StepOutcome, ConditionalError>| {
             result.as_ref().is_err_and(|e| e.maybe_written && matches!(e.error, StoreError::Unavailable(_)))
         };
         while self.condition.is_some() && is_unknown(&result) && Instant::now() < deadline {
@@ -313,16 +313,16 @@ impl ConditionalWrite {
     /// that no attempt took effect. `since` is from before that round; `etag` is what its attempt would leave.
     async fn evaluate(
         &mut self,
-        mut found: Found,
+        mut found: StepOutcome,
         since: u64,
         etag: Option<&str>,
     ) -> Result<Status, DomainError> {
         loop {
-            if found == Found::Row
+            if found == StepOutcome::Row
                 && let Some(slot) = self.own_current_version()
             {
                 found = self.abort_except(slot).await?;
-                if found == Found::Over(End::Failed) {
+                if found == StepOutcome::Over(End::Failed) {
                     return Ok(Status::Committed);
                 }
                 continue;
@@ -333,26 +333,26 @@ impl ConditionalWrite {
             let refusal =
                 self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
             found = match (found, &self.condition) {
-                (Found::Row, _) if refusal.is_none() => {
+                (StepOutcome::Row, _) if refusal.is_none() => {
                     turns::note(self.acting.as_mut(), since, current.as_deref(), false);
                     return Ok(Status::Open);
                 }
-                (Found::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
-                (Found::Over(End::Written(stamp)), _) => {
+                (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
+                (StepOutcome::Over(End::Written(stamp)), _) => {
                     self.written = Some(stamp);
                     if let Some(first_sent) = self.first_sent {
                         turns::note(self.acting.as_mut(), first_sent, etag, true);
                     }
                     return Ok(Status::Committed);
                 }
-                (Found::Over(End::Failed), Some(_)) => {
+                (StepOutcome::Over(End::Failed), Some(_)) => {
                     turns::note(self.acting.as_mut(), since, current.as_deref(), true);
                     return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
-                (Found::Over(End::Failed), None) => {
+                (StepOutcome::Over(End::Failed), None) => {
                     return Err(DomainError::Internal("a write without a condition failed on one".into()));
                 }
-                (Found::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
+                (StepOutcome::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
             };
         }
     }
@@ -365,7 +365,7 @@ impl ConditionalWrite {
     }
 
     /// Aborts all attempts but the one whose version is in `slot`.
-    async fn abort_except(&mut self, slot: Slot) -> Result<Found, DomainError> {
+    async fn abort_except(&mut self, slot: Slot) -> Result<StepOutcome, DomainError> {
         self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
         let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
         self.operation.withdraw(self.created.to_vec());

@@ -18,7 +18,7 @@ use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, slice};
 use hayloft_proto::body::Body;
-use hayloft_proto::cas::{self, CasError, Found, Operation, Why};
+use hayloft_proto::cas::{self, CasError, Operation, StepOutcome, Why};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, EarlyRead, FanoutError, Verdict};
@@ -241,15 +241,15 @@ impl Conditional for ConditionalCalls {
         self.0.set_token(mark);
     }
 
-    async fn prepare(&mut self) -> Result<Found, ConditionalError> {
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.0.prepare().await.map_err(conditional_failed)
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError> {
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
         self.0.write(rows).await.map_err(conditional_failed)
     }
 
-    async fn fail(&mut self) -> Result<Found, ConditionalError> {
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.0.fail().await.map_err(conditional_failed)
     }
 }

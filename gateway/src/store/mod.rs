@@ -20,7 +20,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::cas::Found;
+use hayloft_proto::cas::StepOutcome;
 pub use hayloft_proto::cas::{Put, Tried};
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
@@ -119,13 +119,13 @@ pub trait Conditional: Send + Sync {
     fn may_repeat(&mut self);
 
     /// Finds out what is there. 1 R.
-    async fn prepare(&mut self) -> Result<Found, ConditionalError>;
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
 
     /// The condition holds: writes the row, and rows of the same partition that go along. 1 R.
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError>;
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError>;
 
     /// The condition fails. 0 R, or 1.
-    async fn fail(&mut self) -> Result<Found, ConditionalError>;
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
 }
 
 /// What a read quorum answered.

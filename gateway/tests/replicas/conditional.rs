@@ -9,7 +9,7 @@ use hayloft_common::cas::{
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway::store::{Conditional, ConditionalError, StoreError, Tried};
-use hayloft_proto::cas::{CompanionRows, Found};
+use hayloft_proto::cas::{CompanionRows, StepOutcome};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use parking_lot::Mutex;
@@ -47,14 +47,14 @@ impl Operation {
         ConditionalError { error, maybe_written: self.proposer.was_tried() }
     }
 
-    async fn drive(&mut self, mut next: Next) -> Result<Found, ConditionalError> {
+    async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, ConditionalError> {
         loop {
             tokio::task::yield_now().await;
             next = match next {
-                Next::Judge => return Ok(Found::Row),
+                Next::Judge => return Ok(StepOutcome::Row),
                 Next::Over(end) => {
                     self.release(end);
-                    return Ok(Found::Over(end));
+                    return Ok(StepOutcome::Over(end));
                 }
                 Next::Again => self.ask()?,
                 Next::Restart => {
@@ -199,11 +199,11 @@ impl Conditional for Operation {
         self.proposer.set_token(mark);
     }
 
-    async fn prepare(&mut self) -> Result<Found, ConditionalError> {
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.drive(Next::Again).await
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError> {
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
         tokio::task::yield_now().await;
         assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
         let next = match self.proposer.judged(Condition::Holds) {
@@ -216,7 +216,7 @@ impl Conditional for Operation {
         self.drive(next).await
     }
 
-    async fn fail(&mut self) -> Result<Found, ConditionalError> {
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
         let next = self.proposer.judged(Condition::Fails);
         self.drive(next).await
     }

@@ -13,7 +13,7 @@ use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, Row as _, TableId};
 use hayloft_common::stamp::HybridClock;
-use hayloft_proto::cas::{Found, Operation};
+use hayloft_proto::cas::{Operation, StepOutcome};
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
     let mut operation = Operation::new(&node.control.cluster, &clock, head.clone(), Wanted::Anything, None);
     let mut found = operation.prepare().await.map_err(other)?;
     loop {
-        if found != Found::Row {
+        if found != StepOutcome::Row {
             return Err(other(
                 "cannot garbage collect a version yet: its object is being written concurrently",
             ));
@@ -88,8 +88,8 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
         };
         found = if is_settled {
             match operation.fail().await.map_err(other)? {
-                Found::Over(_) => return Ok(fate),
-                Found::Row => Found::Row,
+                StepOutcome::Over(_) => return Ok(fate),
+                StepOutcome::Row => StepOutcome::Row,
             }
         } else {
             let stamp = operation.stamp();
@@ -99,8 +99,8 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             let bytes = |row: &ObjectRow| RowBytes { table: TableId::Object, bytes: codec::encode(row) };
             let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
             match operation.write(rows).await.map_err(other)? {
-                Found::Over(_) => return Ok(fate),
-                Found::Row => Found::Row,
+                StepOutcome::Over(_) => return Ok(fate),
+                StepOutcome::Row => StepOutcome::Row,
             }
         };
     }
