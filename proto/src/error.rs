@@ -193,8 +193,8 @@ impl RpcError {
         }
     }
 
-    /// Whether it only says that a peer is not there, or not ready, and passes by itself. ([`Self::StaleEpoch`] does not: see above.)
-    pub fn is_passing(&self) -> bool {
+    /// Whether the peer is only unreachable or not ready, which resolves without action. [`Self::StaleEpoch`] needs a newer layout.
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Timeout | Self::Overloaded { .. } => true,
             Self::Remote { code, .. } => matches!(code, RemoteCode::NotReady | RemoteCode::ShuttingDown),

@@ -271,7 +271,7 @@ async fn pass_on(
             return;
         };
         let pause = PASS_AGAIN.wait(tries);
-        if !error.is_passing() || left <= pause {
+        if !error.is_transient() || left <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;
         }

@@ -27,10 +27,10 @@ pub enum WorkerError {
 
 impl WorkerError {
     /// Whether it only says that the layout moves, or that a peer is not there: it passes by itself.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Commit(CommitError::StaleEpoch | CommitError::Stopped) => true,
-            Self::Rpc(error) => matches!(error, RpcError::StaleEpoch { .. }) || error.is_passing(),
+            Self::Rpc(error) => matches!(error, RpcError::StaleEpoch { .. }) || error.is_transient(),
             _ => false,
         }
     }

@@ -126,7 +126,7 @@ pub(crate) async fn ready_sources(
     let questions = by_peer.into_iter().map(|(peer, asked)| async move {
         let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &asked).await {
             Ok(compared) => compared.refused,
-            Err(error) if error.is_passing() => asked.into_iter().collect(),
+            Err(error) if error.is_transient() => asked.into_iter().collect(),
             Err(error) => return Err(error),
         };
         Ok((peer, unavailable))

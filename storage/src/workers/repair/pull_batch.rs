@@ -90,7 +90,7 @@ async fn pull_promises_and_compare(
 }
 
 fn log_failure(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
-    if error.is_passing() {
+    if error.is_transient() {
         tracing::debug!(peer = %peer.short(), %error, "cannot copy a partition yet");
     } else {
         tracing::warn!(peer = %peer.short(), %error, "cannot copy a partition; retrying");

@@ -209,7 +209,7 @@ async fn slice(
             Ok(pulled) => report.count(pulled.rows, pulled.bytes),
             Err(error) => {
                 say(node, peer, &error, report);
-                if error.is_passing() {
+                if error.is_transient() {
                     return Err(());
                 }
                 round.failed = true;
@@ -221,7 +221,7 @@ async fn slice(
 
 /// Says what went wrong, where it is worth an operator's attention.
 fn say(node: &Node, peer: NodeId, error: &WorkerError, report: &Report) {
-    if error.is_passing() {
+    if error.is_transient() {
         tracing::debug!(peer = %peer.short(), %error, "table sync was interrupted; retrying");
     } else {
         tracing::warn!(peer = %peer.short(), %error, "table sync failed; retrying");
