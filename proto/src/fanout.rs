@@ -447,7 +447,7 @@ fn suspect_silent<R>(
 }
 
 /// One good answer, and the nodes whose answers were bad (they should be told).
-pub struct Found<T> {
+pub struct GoodReply<T> {
     pub value: T,
     pub bad: Vec<NodeId>,
 }
@@ -460,7 +460,7 @@ pub async fn any<M: Message, T>(
     message: M,
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
-) -> Result<Found<T>, FanoutError> {
+) -> Result<GoodReply<T>, FanoutError> {
     any_of(cluster, place, message, max_body, check, None).await
 }
 
@@ -471,7 +471,7 @@ pub async fn any_other<M: Message, T>(
     message: M,
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
-) -> Result<Found<T>, FanoutError> {
+) -> Result<GoodReply<T>, FanoutError> {
     any_of(cluster, place, message, max_body, check, Some(cluster.pool().local_id())).await
 }
 
@@ -482,7 +482,7 @@ async fn any_of<M: Message, T>(
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
     except: Option<NodeId>,
-) -> Result<Found<T>, FanoutError> {
+) -> Result<GoodReply<T>, FanoutError> {
     let message = Arc::new(message);
     for tries in 1..=MAX_EPOCH_RETRIES {
         let layout = cluster.layout();
@@ -512,7 +512,7 @@ async fn any_of<M: Message, T>(
             };
             let Some((node, result)) = next else { continue };
             match result.and_then(|(reply, body)| check(&reply, body)) {
-                Ok(value) => return Ok(Found { value, bad }),
+                Ok(value) => return Ok(GoodReply { value, bad }),
                 Err(error) => {
                     moves.note(cluster, node, &error).await;
                     if error.is_bad_copy() {

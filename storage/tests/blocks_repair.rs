@@ -3,7 +3,7 @@ use crate::blocks_support::block;
 use crate::blocks_support::cluster::*;
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::segment_path;
-use hayloft_storage::blocks::{BlockIndex, DiskConfig, DiskId, MemoryIndex, Place};
+use hayloft_storage::blocks::{BlockIndex, DiskAddress, DiskConfig, DiskId, MemoryIndex};
 use hayloft_storage::commit::Job;
 use hayloft_storage::data_disks::{self, EngineIndex};
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
@@ -77,8 +77,8 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
     let mut came = Vec::new();
     for hash in hashes {
         let place = async |node: &Arc<Node>| match node.blocks.locate(hash).await.unwrap().unwrap().place {
-            Place::Packed { segment, offset } => (segment, offset),
-            Place::Plain => panic!("{hash} is not packed"),
+            DiskAddress::Packed { segment, offset } => (segment, offset),
+            DiskAddress::Plain => panic!("{hash} is not packed"),
         };
         came.push((place(node).await, place(source).await.0));
     }
@@ -113,7 +113,7 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     // One packed and two large ones, of which one is gone entirely; and a file that nobody needs.
     let (_, envelope) = block(1000, 5000);
     let stray = node.blocks.store.put(block(1000, 5000).0, envelope).await.unwrap();
-    assert_eq!(stray.place, Place::Plain);
+    assert_eq!(stray.place, DiskAddress::Plain);
     let mut large = own[0].files().into_iter().filter(|path| path.starts_with("blocks/"));
     assert!(own[0].flip_bit(&large.next().unwrap(), 4000));
     own[0].remove(&large.next().unwrap()).unwrap();
@@ -121,12 +121,12 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     // In the bytes of one, and in the header of another.
     for (hash, byte) in [(hashes[1], 100), (hashes[2], 20)] {
         let place = node.blocks.locate(hash).await.unwrap().unwrap().place;
-        let Place::Packed { offset, .. } = place else { panic!("{hash} is not packed") };
+        let DiskAddress::Packed { offset, .. } = place else { panic!("{hash} is not packed") };
         assert!(own[0].flip_bit(&segment, 8 * (u64::from(offset) + byte)));
     }
     // Of one in another segment zeros are left.
     let place = node.blocks.locate(hashes[29]).await.unwrap().unwrap().place;
-    let Place::Packed { segment, offset } = place else { panic!("it is not packed") };
+    let DiskAddress::Packed { segment, offset } = place else { panic!("it is not packed") };
     let file = own[0].open(&segment_path(segment), Access::Write).unwrap();
     file.write_at(&[0; 384], offset.into()).unwrap();
     // A node begins a round by itself, which may be past the damage.

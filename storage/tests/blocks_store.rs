@@ -6,8 +6,8 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_storage::blocks::{
-    BlockConfig, BlockError, BlockIndex, BlockStore, DiskConfig, Health, Identity, MARKER, MemoryIndex,
-    OpenError, Place, adopt,
+    BlockConfig, BlockError, BlockIndex, BlockStore, DiskAddress, DiskConfig, Health, Identity, MARKER,
+    MemoryIndex, OpenError, adopt,
 };
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
             store = open();
         }
     }
-    let packed = |h: &Hash| matches!(index.get(h).unwrap().place, Place::Packed { .. });
+    let packed = |h: &Hash| matches!(index.get(h).unwrap().place, DiskAddress::Packed { .. });
     assert_eq!(hashes.iter().filter(|h| packed(h)).count(), 6);
     let stats = store.stats().await.unwrap();
     assert_eq!(stats.iter().map(|disk| disk.blocks).sum::<u64>(), 11);
@@ -50,7 +50,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
         let location = index.remove(hash).unwrap();
         store.delete(hash, &location).await.unwrap();
         store.delete(hash, &location).await.unwrap();
-        if location.place == Place::Plain {
+        if location.place == DiskAddress::Plain {
             assert!(matches!(store.get(hash, &location).await, Err(BlockError::Missing { .. })));
         }
     }

@@ -15,7 +15,7 @@ use hayloft_common::schema::{
     BlockRefRow, K2vItemRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId, UploadRow,
 };
 use hayloft_proto::message::table::{IndexCounters, ReadCounters};
-use hayloft_storage::blocks::{Location, Place, ScanDepth, ScanItem};
+use hayloft_storage::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step, View};
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::Tables;
@@ -128,7 +128,7 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
     }
     for item in node.blocks.store.scan(ScanDepth::Headers) {
         if let ScanItem::Block { hash, location } = item
-            && location.place == Place::Plain
+            && location.place == DiskAddress::Plain
             && index.get(&hash).is_none_or(|known| !known.same_place(&location))
         {
             out.strays.push(hash);

@@ -22,7 +22,7 @@
 //! written to the wrong place, or that is a copy inside some user's data, is not taken for one. After a
 //! torn write a scan goes on at the next multiple of 64 where a header checks out.
 
-use super::index::{DiskId, Place};
+use super::index::{DiskAddress, DiskId};
 use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -150,7 +150,7 @@ pub struct RecordHeader {
     /// Of the block.
     pub hash: Hash,
     pub disk: DiskId,
-    pub place: Place,
+    pub place: DiskAddress,
     /// Length of the payload (the envelope) in bytes.
     pub len: u32,
     pub payload_crc: u32,
@@ -158,20 +158,20 @@ pub struct RecordHeader {
 
 impl RecordHeader {
     /// The header for `payload` at `place`.
-    pub fn new(hash: Hash, disk: DiskId, place: Place, payload: &[u8]) -> Self {
+    pub fn new(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
         let (len, payload_crc) = (payload.len() as u32, crc32c(payload));
         Self { kind: RecordKind::Block, hash, disk, place, len, payload_crc }
     }
 
     /// The same for a note to the block `hash`.
-    pub fn of_note(hash: Hash, disk: DiskId, place: Place, payload: &[u8]) -> Self {
+    pub fn of_note(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
         Self { kind: RecordKind::Note, ..Self::new(hash, disk, place, payload) }
     }
 
     pub fn encode(&self) -> [u8; HEADER] {
         let place = match self.place {
-            Place::Packed { segment, offset } => u64::from(segment) << 32 | u64::from(offset),
-            Place::Plain => u64::MAX,
+            DiskAddress::Packed { segment, offset } => u64::from(segment) << 32 | u64::from(offset),
+            DiskAddress::Plain => u64::MAX,
         };
         let mut out = [0; HEADER];
         out[..4].copy_from_slice(match self.kind {
@@ -189,7 +189,7 @@ impl RecordHeader {
     }
 
     /// Reads a header that stands at `place` of `disk`; one that says otherwise is refused.
-    pub fn decode(bytes: &[u8], disk: DiskId, place: Place) -> Result<Self, FormatError> {
+    pub fn decode(bytes: &[u8], disk: DiskId, place: DiskAddress) -> Result<Self, FormatError> {
         let what = "record";
         let header = header_bytes(bytes)?;
         let kind = match header.first_chunk() {
@@ -232,7 +232,12 @@ impl RecordHeader {
 
 /// Checks a whole record that was read where block `hash` should be; the payload is `bytes[HEADER..end]`
 /// and `end` is returned.
-pub fn check_record(bytes: &[u8], hash: &Hash, disk: DiskId, place: Place) -> Result<usize, FormatError> {
+pub fn check_record(
+    bytes: &[u8],
+    hash: &Hash,
+    disk: DiskId,
+    place: DiskAddress,
+) -> Result<usize, FormatError> {
     let header = RecordHeader::decode(bytes, disk, place)?;
     if header.kind != RecordKind::Block {
         return Err(FormatError::NoMagic { what: "block" });
@@ -282,14 +287,19 @@ mod tests {
     use proptest::prelude::*;
 
     fn header() -> RecordHeader {
-        RecordHeader::new(Hash([0xab; 32]), DiskId(7), Place::Packed { segment: 3, offset: 640 }, b"payload")
+        RecordHeader::new(
+            Hash([0xab; 32]),
+            DiskId(7),
+            DiskAddress::Packed { segment: 3, offset: 640 },
+            b"payload",
+        )
     }
 
     #[test]
     fn headers_round_trip_and_names_parse_back() {
         let segment = SegmentHeader { node: NodeId([5; 32]), disk: DiskId(9), segment: 77 };
         assert_eq!(SegmentHeader::decode(&segment.encode()), Ok(segment));
-        for place in [Place::Plain, Place::Packed { segment: 1, offset: 64 }] {
+        for place in [DiskAddress::Plain, DiskAddress::Packed { segment: 1, offset: 64 }] {
             let record = RecordHeader { place, ..header() };
             assert_eq!(RecordHeader::decode(&record.encode(), DiskId(7), place), Ok(record));
         }
@@ -318,7 +328,7 @@ mod tests {
     fn a_record_elsewhere_or_of_another_disk_or_format_is_refused() {
         let bytes = header().encode();
         let place = header().place;
-        let moved = Place::Packed { segment: 3, offset: 704 };
+        let moved = DiskAddress::Packed { segment: 3, offset: 704 };
         assert_eq!(RecordHeader::decode(&bytes, DiskId(7), moved), Err(FormatError::Misplaced));
         assert_eq!(RecordHeader::decode(&bytes, DiskId(8), place), Err(FormatError::Misplaced));
         let mut newer = bytes;
@@ -334,12 +344,12 @@ mod tests {
             payload in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(),
         ) {
             let hash = Hash::of(&payload);
-            let mut bytes = RecordHeader::new(hash, DiskId(1), Place::Plain, &payload).encode().to_vec();
+            let mut bytes = RecordHeader::new(hash, DiskId(1), DiskAddress::Plain, &payload).encode().to_vec();
             bytes.extend_from_slice(&payload);
-            prop_assert_eq!(check_record(&bytes, &hash, DiskId(1), Place::Plain), Ok(bytes.len()));
+            prop_assert_eq!(check_record(&bytes, &hash, DiskId(1), DiskAddress::Plain), Ok(bytes.len()));
             let bit = at.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1_u8 << (bit % 8);
-            prop_assert!(check_record(&bytes, &hash, DiskId(1), Place::Plain).is_err());
+            prop_assert!(check_record(&bytes, &hash, DiskId(1), DiskAddress::Plain).is_err());
         }
     }
 }

@@ -29,7 +29,7 @@ impl fmt::Debug for DiskId {
 
 /// Where on a disk a block lies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum DiskAddress {
     /// The record starts at `offset` bytes in the segment file.
     Packed { segment: u32, offset: u32 },
     /// A file of its own, found by its hash.
@@ -40,7 +40,7 @@ pub enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub disk: DiskId,
-    pub place: Place,
+    pub place: DiskAddress,
     /// Of a plain file only an indication: it may have been replaced by another envelope of the block.
     pub len: u32,
 }
@@ -66,13 +66,13 @@ impl Location {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(17);
         match self.place {
-            Place::Packed { segment, offset } => {
+            DiskAddress::Packed { segment, offset } => {
                 out.push(PACKED);
                 out.extend_from_slice(&self.disk.0.to_le_bytes());
                 out.extend_from_slice(&segment.to_le_bytes());
                 out.extend_from_slice(&offset.to_le_bytes());
             }
-            Place::Plain => {
+            DiskAddress::Plain => {
                 out.push(PLAIN);
                 out.extend_from_slice(&self.disk.0.to_le_bytes());
             }
@@ -87,9 +87,9 @@ impl Location {
         let words: Vec<u32> = words.iter().map(|word| u32::from_le_bytes(*word)).collect();
         match (form, words.as_slice(), rest) {
             (PACKED, &[disk, segment, offset, len], []) => {
-                Ok(Self { disk: DiskId(disk), place: Place::Packed { segment, offset }, len })
+                Ok(Self { disk: DiskId(disk), place: DiskAddress::Packed { segment, offset }, len })
             }
-            (PLAIN, &[disk, len], []) => Ok(Self { disk: DiskId(disk), place: Place::Plain, len }),
+            (PLAIN, &[disk, len], []) => Ok(Self { disk: DiskId(disk), place: DiskAddress::Plain, len }),
             (PACKED | PLAIN, ..) => Err(LocationError::Length(bytes.len())),
             (form, ..) => Err(LocationError::UnknownForm(form)),
         }
@@ -151,7 +151,7 @@ mod tests {
     proptest! {
         #[test]
         fn locations_round_trip(disk: u32, packed: Option<(u32, u32)>, len: u32) {
-            let place = packed.map_or(Place::Plain, |(segment, offset)| Place::Packed { segment, offset });
+            let place = packed.map_or(DiskAddress::Plain, |(segment, offset)| DiskAddress::Packed { segment, offset });
             let location = Location { disk: DiskId(disk), place, len };
             prop_assert_eq!(Location::decode(&location.encode()), Ok(location));
         }
@@ -166,9 +166,10 @@ mod tests {
 
     #[test]
     fn the_first_forms_stay_readable() {
-        let packed = Location { disk: DiskId(1), place: Place::Packed { segment: 2, offset: 64 }, len: 300 };
+        let packed =
+            Location { disk: DiskId(1), place: DiskAddress::Packed { segment: 2, offset: 64 }, len: 300 };
         assert_eq!(hex::encode(packed.encode()), "010100000002000000400000002c010000");
-        let plain = Location { place: Place::Plain, ..packed };
+        let plain = Location { place: DiskAddress::Plain, ..packed };
         assert_eq!(hex::encode(plain.encode()), "02010000002c010000");
         assert_eq!(Location::decode(&[9, 0, 0, 0, 0]), Err(LocationError::UnknownForm(9)));
     }

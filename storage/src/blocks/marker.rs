@@ -45,7 +45,7 @@ struct MarkerFormat {
 
 /// Why a data directory cannot be used.
 #[derive(Debug)]
-pub(super) enum MarkError {
+pub(super) enum MarkerFault {
     /// A mistake a person must settle: the daemon does not start.
     Refused(OpenError),
     /// The disk fails, or is not there: the daemon starts without it.
@@ -54,13 +54,13 @@ pub(super) enum MarkError {
     Damaged(String),
 }
 
-impl From<OpenError> for MarkError {
+impl From<OpenError> for MarkerFault {
     fn from(error: OpenError) -> Self {
         Self::Refused(error)
     }
 }
 
-impl From<io::Error> for MarkError {
+impl From<io::Error> for MarkerFault {
     fn from(error: io::Error) -> Self {
         Self::Failed(error.to_string())
     }
@@ -84,8 +84,8 @@ impl Marker {
         crc32c(format!("{} {} {} {}", self.format, self.cluster, self.node, self.disk).as_bytes())
     }
 
-    fn check(&self, name: &str, identity: &Identity) -> Result<DiskId, MarkError> {
-        let damaged = || MarkError::Damaged("checksum mismatch".into());
+    fn check(&self, name: &str, identity: &Identity) -> Result<DiskId, MarkerFault> {
+        let damaged = || MarkerFault::Damaged("checksum mismatch".into());
         if self.crc != self.checksum() {
             return Err(damaged());
         }
@@ -103,11 +103,11 @@ impl Marker {
 }
 
 /// The disk id of a directory that has a marker; `None` if it has none.
-pub(super) fn read(disk: &dyn Disk, identity: &Identity) -> Result<Option<DiskId>, MarkError> {
+pub(super) fn read(disk: &dyn Disk, identity: &Identity) -> Result<Option<DiskId>, MarkerFault> {
     load(disk)?.map(|marker| marker.check(&disk.name(), identity)).transpose()
 }
 
-impl MarkError {
+impl MarkerFault {
     fn for_operator(self, disk: &dyn Disk) -> OpenError {
         match self {
             Self::Refused(error) => error,
@@ -161,7 +161,7 @@ fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
 /// Makes a directory of another node of this cluster, which is gone for good, one of this node's. Returns whose it was, if
 /// it was another's. Nobody may use it meanwhile.
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
-    let failed = |error: MarkError| error.for_operator(disk);
+    let failed = |error: MarkerFault| error.for_operator(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
     let was = Identity { cluster: identity.cluster, node: marker.node };
     let id = marker.check(&disk.name(), &was).map_err(failed)?;
@@ -172,13 +172,13 @@ pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, Ope
     Ok(Some(marker.node))
 }
 
-fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkError> {
+fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
     if !disk.exists(MARKER)? {
         return Ok(None);
     }
     let mut bytes = vec![0; MAX_MARKER];
     let len = disk.open(MARKER, Access::Read)?.read_at(&mut bytes, 0)?;
-    let damaged = |e: serde_json::Error| MarkError::Damaged(e.to_string());
+    let damaged = |e: serde_json::Error| MarkerFault::Damaged(e.to_string());
     let MarkerFormat { format } = serde_json::from_slice(&bytes[..len]).map_err(damaged)?;
     if format != u16::from(FORMAT) {
         // One flipped bit in that number is not a newer program.
@@ -187,7 +187,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkError> {
             let marker = Marker { format: u16::from(FORMAT), ..marker };
             marker.crc == marker.checksum()
         }) {
-            return Err(MarkError::Damaged(format!("invalid format number {format}")));
+            return Err(MarkerFault::Damaged(format!("invalid format number {format}")));
         }
         let known = u16::from(FORMAT);
         return Err(OpenError::UnknownFormat { disk: disk.name(), found: format, known }.into());
@@ -196,7 +196,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkError> {
 }
 
 /// Takes an empty directory into use under the name `id`.
-pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkError> {
+pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     disk.create_dir("")?;
     need_empty(disk)?;
     make_dirs(disk)?;
@@ -204,9 +204,9 @@ pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result
 }
 
 /// Writes the marker (anew).
-pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkError> {
+pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     let text = serde_json::to_vec_pretty(&Marker::new(identity, id))
-        .map_err(|e| MarkError::Failed(e.to_string()))?;
+        .map_err(|e| MarkerFault::Failed(e.to_string()))?;
     if disk.exists(MARKER_TMP)? {
         disk.remove(MARKER_TMP)?;
     }
@@ -238,7 +238,7 @@ pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// Only what an interrupted `create` leaves behind, and what file systems put there, may be present.
-fn need_empty(disk: &dyn Disk) -> Result<(), MarkError> {
+fn need_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {
             "lost+found" | MARKER_TMP | TMP => {}

@@ -39,7 +39,7 @@ mod watch;
 pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
-pub use index::{BlockIndex, DiskId, Location, LocationError, MemoryIndex, Place};
+pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
 pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
 pub use scan::{Noted, Notes, Scan, ScanDepth, ScanItem};
 pub use stats::DiskStats;
@@ -62,7 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use volume::{Found, Ticket, Volume, identify};
+use volume::{DiskProbe, Ticket, Volume, identify};
 
 /// A configured disk that is not in use.
 #[derive(Clone)]
@@ -129,11 +129,11 @@ impl BlockStore {
             };
             let path = disk.name();
             match identify(&*disk, &identity, may_create, known_as)? {
-                Found::Failed(reason) => {
+                DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
                     absent.push(Absent { disk, capacity, read_only, id: known_as, path, reason });
                 }
-                Found::Marked(id) => {
+                DiskProbe::Marked(id) => {
                     if let Some(first) = volumes.get(&id) {
                         return Err(OpenError::SameDisk { first: first.name.clone(), second: path, id });
                     }
@@ -320,7 +320,7 @@ impl BlockStore {
             metrics.delete_counter.inc();
         }
         let (hash, location) = (*hash, *location);
-        if location.place == Place::Plain {
+        if location.place == DiskAddress::Plain {
             return self.blocking(move || volume.remove_plain(&hash).map(drop)).await;
         }
         volume.need_deletable()?;

@@ -15,7 +15,7 @@
 use super::format::{
     HEADER, RecordHeader, SEGMENTS, SegmentHeader, aligned, record_size, segment_number, segment_path,
 };
-use super::index::{DiskId, Location, Place};
+use super::index::{DiskAddress, DiskId, Location};
 use super::plain::WriteError;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::limits::{LONG_RECORD, MAX_PACK_BATCH};
@@ -169,13 +169,13 @@ impl PackWriter {
     }
 
     /// A position after all acknowledged records, and at or before the start of the next batch.
-    pub(super) fn end(&self) -> Place {
+    pub(super) fn end(&self) -> DiskAddress {
         let (segment, offset) = self
             .current
             .as_ref()
             .map_or((self.next, HEADER as u64), |current| (current.segment, current.tail));
         // Fits in 32 bits: see the relations in limits.rs.
-        Place::Packed { segment, offset: offset as u32 }
+        DiskAddress::Packed { segment, offset: offset as u32 }
     }
 
     /// Preallocates one step towards `most` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
@@ -302,7 +302,7 @@ impl Current {
         let mut records =
             Records { file: &*self.file, at: self.tail, buffer: Vec::with_capacity(short + ahead) };
         // Fits in 32 bits: see the relations in limits.rs.
-        let place = |offset: u64| Place::Packed { segment: self.segment, offset: offset as u32 };
+        let place = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
         let mut locations = Vec::with_capacity(batch.len());
         for Pending { hash, payload, note, .. } in batch {
             let of_block = place(records.end());
@@ -372,7 +372,7 @@ impl Records<'_> {
 /// Frees a packed block's space by punching a hole, if the record at `location` is that block. Scans skip the hole as they skip
 /// preallocated zeros.
 pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
-    let Place::Packed { segment, offset } = location.place else { return Ok(()) };
+    let DiskAddress::Packed { segment, offset } = location.place else { return Ok(()) };
     let (file, at) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
     match RecordHeader::decode(&file.read_range(at, HEADER)?, location.disk, location.place) {
         Ok(header) if header.hash == *hash => file.punch_hole(at..at + record_size(header.len as usize)),

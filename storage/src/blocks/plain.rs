@@ -5,7 +5,7 @@
 //! damaged one is repaired.
 
 use super::format::{RecordHeader, TMP, plain_path};
-use super::index::{DiskId, Location, Place};
+use super::index::{DiskAddress, DiskId, Location};
 use crate::disk::Disk;
 use hayloft_common::hash::Hash;
 use parking_lot::{Condvar, Mutex};
@@ -58,7 +58,7 @@ impl PlainWriter {
         if how.fsync {
             self.dirs.sync(disk, &dir).map_err(WriteError::Sync)?;
         }
-        Ok(Location { disk: id, place: Place::Plain, len: payload.len() as u32 })
+        Ok(Location { disk: id, place: DiskAddress::Plain, len: payload.len() as u32 })
     }
 
     fn write_tmp(
@@ -69,7 +69,7 @@ impl PlainWriter {
         how: Writing,
         tmp: &str,
     ) -> Result<(), WriteError> {
-        let header = RecordHeader::new(hash, id, Place::Plain, payload).encode();
+        let header = RecordHeader::new(hash, id, DiskAddress::Plain, payload).encode();
         let file = disk.create_filled(tmp, &[&header, payload], how.cached).map_err(WriteError::Write)?;
         if how.fsync { file.sync().map_err(WriteError::Sync) } else { Ok(()) }
     }

@@ -11,7 +11,7 @@
 use super::format::{
     BLOCKS, FormatError, HEADER, RecordHeader, RecordKind, aligned, plain_hash, segment_path,
 };
-use super::index::{DiskId, Location, Place};
+use super::index::{DiskAddress, DiskId, Location};
 use super::pack::list_segments;
 use super::volume::Volume;
 use crate::disk::{Access, DiskFile};
@@ -60,9 +60,9 @@ pub struct Noted {
 pub struct Notes(Scan);
 
 impl Notes {
-    pub(super) fn new(volume: &Arc<Volume>, from: Place) -> io::Result<Self> {
+    pub(super) fn new(volume: &Arc<Volume>, from: DiskAddress) -> io::Result<Self> {
         let max_stored = volume.config.max_stored;
-        let Place::Packed { segment: first, offset } = from else {
+        let DiskAddress::Packed { segment: first, offset } = from else {
             return Err(io::Error::other("the checkpoint does not point into a segment"));
         };
         let mut work = VecDeque::new();
@@ -131,7 +131,7 @@ struct SegmentScan {
 }
 
 /// A record that checks out.
-struct Found {
+struct ValidRecord {
     header: RecordHeader,
     /// Empty for a block.
     note: Bytes,
@@ -229,7 +229,7 @@ impl Scan {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
             match scan.record(disk, self.max_stored)? {
-                Ok(Found { header: RecordHeader { kind, hash, place, len, .. }, note, next }) => {
+                Ok(ValidRecord { header: RecordHeader { kind, hash, place, len, .. }, note, next }) => {
                     self.ready.extend(scan.end_damage(disk));
                     scan.offset = next;
                     let before = scan.before.take();
@@ -295,7 +295,7 @@ impl Scan {
             return Ok(());
         };
         if self.depth == ScanDepth::Names {
-            let location = Location { disk, place: Place::Plain, len: 0 };
+            let location = Location { disk, place: DiskAddress::Plain, len: 0 };
             self.ready.push_back(ScanItem::Block { hash, location });
             return Ok(());
         }
@@ -307,7 +307,7 @@ impl Scan {
         let len = file.len()?;
         match check_plain(&*file, len, &hash, disk, self.depth, self.max_stored)? {
             Ok(len) => {
-                let location = Location { disk, place: Place::Plain, len };
+                let location = Location { disk, place: DiskAddress::Plain, len };
                 self.ready.push_back(ScanItem::Block { hash, location });
             }
             Err(reason) => self.ready.push_back(damaged(reason.to_string(), len)),
@@ -340,7 +340,7 @@ fn check_plain(
 ) -> io::Result<Result<u32, FormatError>> {
     let mut header = [0; HEADER];
     let read = file.read_at(&mut header, 0)?;
-    let header = match RecordHeader::decode(&header[..read], disk, Place::Plain) {
+    let header = match RecordHeader::decode(&header[..read], disk, DiskAddress::Plain) {
         Ok(header) if header.hash != *hash || header.kind != RecordKind::Block => {
             return Ok(Err(FormatError::OtherBlock { found: header.hash }));
         }
@@ -365,11 +365,11 @@ fn check_plain(
 
 impl SegmentScan {
     /// The record at the current offset, checked.
-    fn record(&mut self, disk: DiskId, max_stored: usize) -> io::Result<Result<Found, FormatError>> {
+    fn record(&mut self, disk: DiskId, max_stored: usize) -> io::Result<Result<ValidRecord, FormatError>> {
         let Ok(offset) = u32::try_from(self.offset) else {
             return Ok(Err(FormatError::Misplaced));
         };
-        let place = Place::Packed { segment: self.segment, offset };
+        let place = DiskAddress::Packed { segment: self.segment, offset };
         let header = match RecordHeader::decode(self.window.get(self.offset, HEADER)?, disk, place) {
             Ok(header) => header,
             Err(reason) => return Ok(Err(reason)),
@@ -386,7 +386,7 @@ impl SegmentScan {
             RecordKind::Block => Bytes::new(),
             RecordKind::Note => Bytes::copy_from_slice(payload),
         };
-        Ok(Ok(Found { header, note, next: aligned(self.offset + (HEADER + size) as u64) }))
+        Ok(Ok(ValidRecord { header, note, next: aligned(self.offset + (HEADER + size) as u64) }))
     }
 
     fn end_damage(&mut self, disk: DiskId) -> Option<ScanItem> {

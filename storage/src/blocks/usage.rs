@@ -3,7 +3,7 @@
 //! disk, headers and padding included.
 
 use super::format::{HEADER, record_size};
-use super::index::{Location, Place};
+use super::index::{DiskAddress, Location};
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
@@ -93,8 +93,8 @@ impl Usage {
     fn change(&mut self, location: &Location, blocks: i64) {
         let len = location.len as usize;
         match location.place {
-            Place::Plain => self.plain += Live { blocks, bytes: blocks * (HEADER + len) as i64 },
-            Place::Packed { segment, .. } => {
+            DiskAddress::Plain => self.plain += Live { blocks, bytes: blocks * (HEADER + len) as i64 },
+            DiskAddress::Packed { segment, .. } => {
                 let change = Live { blocks, bytes: blocks * record_size(len) as i64 };
                 match self.segments.get_mut(&segment) {
                     Some(segment) => segment.live += change,

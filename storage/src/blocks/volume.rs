@@ -7,8 +7,8 @@ use super::error::BlockError;
 use super::format::{
     BLOCKS, FormatError, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path,
 };
-use super::index::{DiskId, Location, Place};
-use super::marker::{self, Identity, MARKER, MarkError};
+use super::index::{DiskAddress, DiskId, Location};
+use super::marker::{self, Identity, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, Writing, clear_tmp};
 use super::usage::Usage;
@@ -187,7 +187,7 @@ impl Volume {
                     "its marker file is missing: the directory was deleted, or the disk is no longer mounted";
                 return Ok(Some(text.into()));
             }
-            Err(MarkError::Damaged(reason)) => {
+            Err(MarkerFault::Damaged(reason)) => {
                 tracing::error!(
                     disk = self.name,
                     reason,
@@ -197,8 +197,8 @@ impl Volume {
                     return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
             }
-            Err(MarkError::Failed(reason)) => return Err(io::Error::other(reason)),
-            Err(MarkError::Refused(error)) => return Ok(Some(error.to_string())),
+            Err(MarkerFault::Failed(reason)) => return Err(io::Error::other(reason)),
+            Err(MarkerFault::Refused(error)) => return Ok(Some(error.to_string())),
         }
         for dir in [SEGMENTS, BLOCKS, TMP] {
             if !self.disk.exists(dir)? {
@@ -355,8 +355,8 @@ impl Volume {
     /// The block's envelope, checked.
     pub(super) fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let read = match location.place {
-            Place::Plain => self.read_plain(hash),
-            Place::Packed { segment, offset } => self.read_packed(location, segment, offset),
+            DiskAddress::Plain => self.read_plain(hash),
+            DiskAddress::Packed { segment, offset } => self.read_packed(location, segment, offset),
         };
         match read {
             Ok(bytes) => {
@@ -380,13 +380,13 @@ impl Volume {
         location: &Location,
     ) -> Result<Option<(String, u64, RecordHeader)>, BlockError> {
         let (path, at) = match location.place {
-            Place::Plain => (plain_path(hash).1, 0),
-            Place::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
+            DiskAddress::Plain => (plain_path(hash).1, 0),
+            DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
         };
         let Some(name) = self.disk.file_name(&path) else { return Ok(None) };
         let file = match location.place {
-            Place::Plain => self.disk.open(&path, Access::Read),
-            Place::Packed { segment, .. } => self.segment(segment),
+            DiskAddress::Plain => self.disk.open(&path, Access::Read),
+            DiskAddress::Packed { segment, .. } => self.segment(segment),
         };
         let mut header = [0; HEADER];
         let read = file.and_then(|file| file.read_at(&mut header, at));
@@ -400,14 +400,14 @@ impl Volume {
 
     /// As `read`, for a packed block whose bytes are in memory and whose segment is open; never blocks.
     pub(super) fn read_cached(&self, hash: &Hash, location: &Location) -> Option<Result<Bytes, BlockError>> {
-        let Place::Packed { segment, offset } = location.place else { return None };
+        let DiskAddress::Packed { segment, offset } = location.place else { return None };
         let file = self.segments.lock().get(&segment).cloned()?;
         let mut bytes = vec![0; HEADER + location.len as usize];
         file.read_cached_at(&mut bytes, u64::from(offset)).filter(|read| *read == bytes.len())?;
         Some(self.check(hash, location.place, bytes))
     }
 
-    fn check(&self, hash: &Hash, place: Place, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
+    fn check(&self, hash: &Hash, place: DiskAddress, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
         match check_record(&bytes, hash, self.id, place) {
             Ok(end) => Ok(Bytes::from(bytes).slice(HEADER..end)),
             Err(reason) => Err(self.corrupt(hash, reason)),
@@ -523,8 +523,8 @@ impl Volume {
     /// Whether the file of a location is there and long enough; its bytes are not read.
     pub(super) fn is_present(&self, hash: &Hash, location: &Location) -> io::Result<bool> {
         match location.place {
-            Place::Plain => self.disk.exists(&plain_path(hash).1),
-            Place::Packed { segment, offset } => {
+            DiskAddress::Plain => self.disk.exists(&plain_path(hash).1),
+            DiskAddress::Packed { segment, offset } => {
                 let end = u64::from(offset) + (HEADER + location.len as usize) as u64;
                 let fits = self.usage.lock().file_bytes_of(segment).is_some_and(|bytes| end <= bytes);
                 if !fits || (location.len as usize) < self.config.punch_from {
@@ -551,7 +551,7 @@ fn note(name: &str, monitor: &mut Monitor, event: Event<'_>) {
 }
 
 /// A data directory as found when the store is opened.
-pub(super) enum Found {
+pub(super) enum DiskProbe {
     Marked(DiskId),
     /// It cannot be used; the reason.
     Failed(String),
@@ -563,15 +563,15 @@ pub(super) fn identify(
     identity: &Identity,
     may_create: Result<DiskId, String>,
     known_as: Option<DiskId>,
-) -> Result<Found, super::error::OpenError> {
+) -> Result<DiskProbe, super::error::OpenError> {
     let marked = marker::read(disk, identity).and_then(|found| match (found, may_create) {
         (Some(id), _) => Ok(id),
-        (None, Err(reason)) => Err(MarkError::Failed(reason)),
+        (None, Err(reason)) => Err(MarkerFault::Failed(reason)),
         (None, Ok(id)) => marker::create(disk, identity, id).map(|()| id),
     });
     match marked {
-        Ok(id) => Ok(Found::Marked(id)),
-        Err(MarkError::Damaged(reason)) => match known_as {
+        Ok(id) => Ok(DiskProbe::Marked(id)),
+        Err(MarkerFault::Damaged(reason)) => match known_as {
             // It is the disk that this node knows by that path. Were it another one, none of its records would check out.
             Some(id) => {
                 tracing::error!(
@@ -580,13 +580,15 @@ pub(super) fn identify(
                     "the marker file of a data disk is corrupt; rewriting it"
                 );
                 Ok(match marker::write(disk, identity, id) {
-                    Ok(()) => Found::Marked(id),
-                    Err(_) => Found::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it")),
+                    Ok(()) => DiskProbe::Marked(id),
+                    Err(_) => {
+                        DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))
+                    }
                 })
             }
-            None => Ok(Found::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
+            None => Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
         },
-        Err(MarkError::Failed(reason)) => Ok(Found::Failed(reason)),
-        Err(MarkError::Refused(error)) => Err(error),
+        Err(MarkerFault::Failed(reason)) => Ok(DiskProbe::Failed(reason)),
+        Err(MarkerFault::Refused(error)) => Err(error),
     }
 }

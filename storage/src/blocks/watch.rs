@@ -9,7 +9,7 @@
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
-use super::marker::{self, MarkError};
+use super::marker::{self, MarkerFault};
 use super::volume::Volume;
 use super::{Absent, BlockStore, Inner, Noted, Notes, new_disk_id};
 use crate::limits::HANGING_LOOKS;
@@ -166,8 +166,8 @@ impl Inner {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {
                     let reason = match error {
-                        MarkError::Refused(error) => error.to_string(),
-                        MarkError::Failed(reason) | MarkError::Damaged(reason) => reason,
+                        MarkerFault::Refused(error) => error.to_string(),
+                        MarkerFault::Failed(reason) | MarkerFault::Damaged(reason) => reason,
                     };
                     tracing::debug!(disk = old.name, reason, "cannot recreate a deleted data directory yet");
                     return None;

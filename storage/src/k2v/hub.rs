@@ -70,7 +70,7 @@ struct State {
 pub struct Hub(Mutex<State>);
 
 /// What a poll finds.
-pub(crate) enum Found {
+pub(crate) enum PollOutcome {
     Fired(Vec<u64>),
     /// Wait for this.
     Nothing(Arc<Notify>),
@@ -195,11 +195,15 @@ impl Hub {
     }
 
     /// What fired since the last poll.
-    pub(crate) fn take(&self, session: u64, epoch: u64) -> Result<Found, HubError> {
+    pub(crate) fn take(&self, session: u64, epoch: u64) -> Result<PollOutcome, HubError> {
         let mut state = self.0.lock();
         let session = state.session(session, epoch)?;
         let fired = std::mem::take(&mut session.fired);
-        Ok(if fired.is_empty() { Found::Nothing(session.wake.clone()) } else { Found::Fired(fired) })
+        Ok(if fired.is_empty() {
+            PollOutcome::Nothing(session.wake.clone())
+        } else {
+            PollOutcome::Fired(fired)
+        })
     }
 
     /// A poll comes, or goes when what is returned is dropped.
@@ -311,8 +315,8 @@ mod tests {
 
     fn fired(hub: &Hub, session: u64) -> Vec<u64> {
         match hub.take(session, 5).unwrap() {
-            Found::Fired(fired) => fired,
-            Found::Nothing(_) => Vec::new(),
+            PollOutcome::Fired(fired) => fired,
+            PollOutcome::Nothing(_) => Vec::new(),
         }
     }
 

@@ -123,7 +123,7 @@ pub struct FjallEngine {
     /// Above it, journals are looked after.
     journal_bytes: u64,
     /// Exists when a write failed: the next start must not trust what it reads.
-    failed_mark: PathBuf,
+    failure_flag: PathBuf,
     poisoned: AtomicBool,
     /// Whether there are batches that were not synced.
     unsynced: AtomicBool,
@@ -153,9 +153,9 @@ impl FjallEngine {
             format::doubt(&engine, damage)?;
         }
         let failed = io_error("checking for an earlier write failure");
-        if engine.failed_mark.try_exists().map_err(&failed)? {
+        if engine.failure_flag.try_exists().map_err(&failed)? {
             format::doubt(&engine, "a write failed before the last start")?;
-            std::fs::remove_file(&engine.failed_mark).map_err(&failed)?;
+            std::fs::remove_file(&engine.failure_flag).map_err(&failed)?;
         }
         Ok(engine)
     }
@@ -190,7 +190,7 @@ impl FjallEngine {
         }
         let (poisoned, unsynced) = (AtomicBool::new(false), AtomicBool::new(false));
         let (writing, before) = (Mutex::default(), RwLock::default());
-        let (spaces, failed_mark) = (Arc::new(spaces), config.path.with_extension("failed"));
+        let (spaces, failure_flag) = (Arc::new(spaces), config.path.with_extension("failed"));
         let journal_bytes = config.journal_bytes.max(MIN_JOURNAL);
         let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
@@ -201,7 +201,7 @@ impl FjallEngine {
             made,
             damage,
             journal_bytes,
-            failed_mark,
+            failure_flag,
             poisoned,
             unsynced,
             writing,
@@ -222,9 +222,9 @@ impl FjallEngine {
         let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !says_no.contains(&e.kind()));
         if !self.poisoned.swap(true, Ordering::AcqRel)
             && is_in_doubt
-            && let Err(error) = std::fs::write(&self.failed_mark, doing)
+            && let Err(error) = std::fs::write(&self.failure_flag, doing)
         {
-            tracing::error!(%error, path = %self.failed_mark.display(), "cannot record that a write failed");
+            tracing::error!(%error, path = %self.failure_flag.display(), "cannot record that a write failed");
         }
         engine_error(doing, error)
     }

@@ -2,7 +2,7 @@
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
-use crate::k2v::hub::{Found, HubError};
+use crate::k2v::hub::{HubError, PollOutcome};
 use crate::meta::View;
 use crate::node::Rows;
 use hayloft_common::hash::Hash;
@@ -227,8 +227,8 @@ impl Service {
             // Sessions end with their epoch, and when this node finds that it has gone back in time: that wakes, too.
             self.node.control.check_epoch(epoch)?;
             let wake = match k2v.hub.take(session, epoch).map_err(hub_error)? {
-                Found::Fired(fired) => return reply(&PollK2vReply { fired }),
-                Found::Nothing(wake) => wake,
+                PollOutcome::Fired(fired) => return reply(&PollK2vReply { fired }),
+                PollOutcome::Nothing(wake) => wake,
             };
             // Biased: news beat the clock, which can't starve, since news end the wait.
             tokio::select! { biased;

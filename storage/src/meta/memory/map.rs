@@ -19,7 +19,7 @@ pub(super) struct Map {
 }
 
 /// A place between entries: chunk and index in it.
-type Place = (usize, usize);
+type Position = (usize, usize);
 
 impl Map {
     pub(super) fn len(&self) -> usize {
@@ -27,13 +27,13 @@ impl Map {
     }
 
     /// The place of the first entry whose key is not below `key`, or the end.
-    fn place(&self, key: &[u8]) -> Place {
+    fn place(&self, key: &[u8]) -> Position {
         let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(|(last, _)| **last < *key));
         let index = self.chunks.get(chunk).map_or(0, |chunk| chunk.partition_point(|(k, _)| **k < *key));
         (chunk, index)
     }
 
-    fn at(&self, (chunk, index): Place) -> Option<&Entry> {
+    fn at(&self, (chunk, index): Position) -> Option<&Entry> {
         self.chunks.get(chunk)?.get(index)
     }
 

@@ -5,7 +5,7 @@
 //! of two copies exactly one remains counted.
 
 use super::block_state::StrayBytes;
-use crate::blocks::{BlockError, DiskId, Location, Place, Purpose};
+use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose};
 use crate::commit::Job;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::{Node, index_entry};
@@ -139,7 +139,7 @@ pub(crate) async fn relocate(
         return Ok(Moved::NotThere);
     }
     stray.committed();
-    if to == from.disk && from.place != Place::Plain {
+    if to == from.disk && from.place != DiskAddress::Plain {
         // Its whole segment is about to go.
         node.blocks.store.forget(from);
     } else {
@@ -228,7 +228,8 @@ pub(crate) async fn entries_in_segment(
 
 /// Whether a location is in a segment.
 pub(crate) fn lies_in(location: &Location, disk: DiskId, segment: u32) -> bool {
-    location.disk == disk && matches!(location.place, Place::Packed { segment: at, .. } if at == segment)
+    location.disk == disk
+        && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
 }
 
 async fn give_up_locked(
@@ -273,7 +274,7 @@ pub(crate) async fn tidy(node: &Arc<Node>, stray: &StrayBytes) -> Result<(), Wor
         Some(location) => free(node, &block, &location).await,
         None => {
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-                let named = entry.is_some_and(|at| at.disk == disk.disk && at.place == Place::Plain);
+                let named = entry.is_some_and(|at| at.disk == disk.disk && at.place == DiskAddress::Plain);
                 if !named {
                     node.blocks.store.remove_orphan(disk.disk, block).await?;
                 }
@@ -288,7 +289,7 @@ pub(crate) async fn remove_unnamed(node: &Arc<Node>, block: Hash, disk: DiskId) 
     let _alone = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
     let entry = node.blocks.locate(block).await?;
-    if entry.is_some_and(|at| at.disk == disk && at.place == Place::Plain) {
+    if entry.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
         return Ok(false);
     }
     Ok(node.blocks.store.remove_orphan(disk, block).await?)

@@ -2,7 +2,7 @@
 //! a seek.
 
 use crate::blocks::format::record_size;
-use crate::blocks::{Location, Place, Scan, ScanItem};
+use crate::blocks::{DiskAddress, Location, Scan, ScanItem};
 use crate::meta::{MetaError, Space};
 use crate::node::Node;
 use hayloft_common::hash::Hash;
@@ -44,7 +44,7 @@ impl Stretch {
             }
             let size = record_size(location.len as usize);
             stretch.bytes += size;
-            if let Place::Packed { offset, .. } = location.place
+            if let DiskAddress::Packed { offset, .. } = location.place
                 && (stretch.bytes >= bytes || stretch.live.len() >= MAX_BLOCKS)
             {
                 stretch.next = Some(u64::from(offset) + size);

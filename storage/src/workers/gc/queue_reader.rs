@@ -54,7 +54,7 @@ impl Turn {
 
 /// What a look at part of the queue found.
 #[derive(Debug, Default)]
-struct Seen {
+struct QueuePage {
     ripe: Vec<(Bytes, Entry)>,
     /// Entries that are not ripe yet.
     waiting: u64,
@@ -80,8 +80,8 @@ fn look(
     now_ms: u64,
     ripe_after: &dyn Fn(Partition) -> Option<Duration>,
     most: Most,
-) -> Result<Seen, TablesError> {
-    let mut seen = Seen::default();
+) -> Result<QueuePage, TablesError> {
+    let mut seen = QueuePage::default();
     let mut range = kind.range();
     range.from = from.unwrap_or(range.from);
     let (mut visited, mut bytes) = (0, 0);

@@ -68,13 +68,13 @@ pub(super) enum Commit {
 
 /// Where a row lies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct RowAddress {
     table: TableId,
     partition_key: Vec<u8>,
     sort_key: Vec<u8>,
 }
 
-impl Place {
+impl RowAddress {
     fn of(Subject { version, owner }: &Subject) -> Self {
         let (table, sort_key) = owner.row(*version);
         Self { table, partition_key: owner.partition_key(), sort_key }
@@ -147,10 +147,10 @@ fn judge_rows<R: Versioned>(rows: &[Option<Vec<u8>>]) -> Result<Judged, RowError
 }
 
 /// Rows that several nodes hold at one place, without details.
-type Heads = BTreeMap<Place, Vec<Option<Vec<u8>>>>;
+type Heads = BTreeMap<RowAddress, Vec<Option<Vec<u8>>>>;
 
 /// Groups places as [`ReadHeads`] asks for them.
-fn questions(places: impl IntoIterator<Item = Place>) -> Vec<ReadHeads> {
+fn questions(places: impl IntoIterator<Item = RowAddress>) -> Vec<ReadHeads> {
     let mut groups: BTreeMap<(TableId, Vec<u8>), Vec<ByteBuf>> = BTreeMap::new();
     for place in places {
         groups.entry((place.table, place.partition_key)).or_default().push(ByteBuf::from(place.sort_key));
@@ -170,7 +170,7 @@ fn questions(places: impl IntoIterator<Item = Place>) -> Vec<ReadHeads> {
 fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
     let mut heads = Heads::new();
     for (index, sort_key) in asked.sort_keys.iter().enumerate() {
-        let place = Place {
+        let place = RowAddress {
             table: asked.table,
             partition_key: asked.partition_key.clone(),
             sort_key: sort_key.to_vec(),
@@ -182,7 +182,7 @@ fn by_place(asked: &ReadHeads, replies: Vec<Vec<Option<ByteBuf>>>) -> Heads {
 }
 
 /// What a read quorum holds; places for which there was none are left out, with the last error.
-async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<Place>) -> (Heads, Option<WorkerError>) {
+async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let asked = questions(places).into_iter().map(|question| async move {
         let place = Hash::of(&question.partition_key);
         let replies = fanout::read(&node.control.cluster, place, question.clone()).await;
@@ -203,7 +203,7 @@ async fn quorum_heads(node: &Arc<Node>, places: BTreeSet<Place>) -> (Heads, Opti
 }
 
 /// What every node holds that takes writes of the places; those for which one did not answer are left out.
-async fn all_heads(node: &Arc<Node>, places: BTreeSet<Place>) -> (Heads, Option<WorkerError>) {
+async fn all_heads(node: &Arc<Node>, places: BTreeSet<RowAddress>) -> (Heads, Option<WorkerError>) {
     let layout = node.control.cluster.layout();
     let asked = questions(places).into_iter().map(|question| {
         let layout = layout.clone();
@@ -246,13 +246,13 @@ pub(super) async fn superseded(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Fate>, Option<WorkerError>), WorkerError> {
-    let places: BTreeSet<Place> = subjects.iter().map(Place::of).collect();
+    let places: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
     let (heads, mut failed) = quorum_heads(node, places).await;
     let heads = with_own(node, heads).await?;
     let mut fates = vec![Fate::Unknown; subjects.len()];
-    let mut unsettled: BTreeMap<(Place, bool), Vec<usize>> = BTreeMap::new();
+    let mut unsettled: BTreeMap<(RowAddress, bool), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
-        let place = Place::of(subject);
+        let place = RowAddress::of(subject);
         let Some(rows) = heads.get(&place) else { continue };
         match judge(place.table, rows) {
             Ok(judged) if judged.version == Some(subject.version) => fates[index] = Fate::Wanted,
@@ -282,7 +282,11 @@ pub(super) async fn superseded(
 
 /// The version that a row holds by a read quorum and this node, made durable on a write quorum. `differ`: they did not agree
 /// on it.
-async fn settle(node: &Arc<Node>, place: &Place, differ: bool) -> Result<Option<VersionId>, WorkerError> {
+async fn settle(
+    node: &Arc<Node>,
+    place: &RowAddress,
+    differ: bool,
+) -> Result<Option<VersionId>, WorkerError> {
     let mut version = None;
     if differ {
         let rows = read_and_write_back(node, place.table, &place.partition_key, &place.sort_key).await?;
@@ -354,12 +358,12 @@ pub(super) async fn committed(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Commit>, Option<WorkerError>), WorkerError> {
-    let places: BTreeSet<Place> = subjects.iter().map(Place::of).collect();
+    let places: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
     let (heads, mut failed) = quorum_heads(node, places).await;
     let mut commits = vec![Commit::Unknown; subjects.len()];
     let mut doubtful = Vec::new();
     for (index, subject) in subjects.iter().enumerate() {
-        let place = Place::of(subject);
+        let place = RowAddress::of(subject);
         let Some(rows) = heads.get(&place) else { continue };
         match judge(place.table, rows) {
             Ok(judged) if judged.version == Some(subject.version) && !judged.differ => {
@@ -370,11 +374,12 @@ pub(super) async fn committed(
             Err(error) => failed = Some(WorkerError::Other(error.to_string())),
         }
     }
-    let places: BTreeSet<Place> = doubtful.iter().map(|index| Place::of(&subjects[*index])).collect();
+    let places: BTreeSet<RowAddress> =
+        doubtful.iter().map(|index| RowAddress::of(&subjects[*index])).collect();
     let (heads, error) = all_heads(node, places).await;
     failed = error.or(failed);
     for index in doubtful {
-        let place = Place::of(&subjects[index]);
+        let place = RowAddress::of(&subjects[index]);
         let Some(rows) = heads.get(&place) else { continue };
         match judge(place.table, rows) {
             Ok(judged) if judged.held.contains(&subjects[index].version) => {
@@ -468,8 +473,8 @@ mod tests {
             version: VersionId([1; 16]),
             owner: BlockOwner::Object { bucket: BucketId([1; 16]), shard, key: format!("{key:05}") },
         };
-        let places: Vec<Place> = (0..501).map(|key| Place::of(&owner(0, key))).collect();
-        let asked = questions(places.iter().cloned().chain([Place::of(&owner(1, 0))]));
+        let places: Vec<RowAddress> = (0..501).map(|key| RowAddress::of(&owner(0, key))).collect();
+        let asked = questions(places.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
         assert_eq!(asked.iter().map(|ask| ask.sort_keys.len()).collect::<Vec<_>>(), [500, 1, 1]);
         let theirs = vec![Some(ByteBuf::from(vec![7]))];
         let heads = by_place(&asked[1], vec![theirs, vec![]]);

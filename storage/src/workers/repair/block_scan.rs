@@ -9,7 +9,7 @@
 //! (`hayloft repair blocks`). It resumes after a restart.
 
 use super::pull::reading;
-use crate::blocks::{DiskId, Location, Place, ScanDepth, ScanItem};
+use crate::blocks::{DiskAddress, DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::rounds::{BLOCK_SCAN, Round};
@@ -35,10 +35,10 @@ const LIST_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The worker.
 #[derive(Default)]
-pub struct BlockScan(Mutex<Seen>);
+pub struct BlockScan(Mutex<DiskHistory>);
 
 #[derive(Default)]
-struct Seen {
+struct DiskHistory {
     /// How often a disk had been opened again when that was last seen to.
     reopened: u64,
 }
@@ -323,7 +323,7 @@ async fn unnamed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Ve
             let ScanItem::Block { hash, .. } = item else { continue };
             let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
             let location = entry.and_then(|entry| Location::decode(&entry).ok());
-            if !location.is_some_and(|at| at.disk == disk && at.place == Place::Plain) {
+            if !location.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
                 unnamed.push(hash);
             }
         }

@@ -10,7 +10,7 @@
 use super::block_scan;
 use super::pull::reading;
 use crate::blocks::format::{plain_hash, record_size};
-use crate::blocks::{DiskId, Location, Place, ScanItem, SegmentUsage};
+use crate::blocks::{DiskAddress, DiskId, Location, ScanItem, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::rounds::Round;
@@ -213,7 +213,7 @@ async fn bytes_on_disks(node: &Arc<Node>) -> Result<u64, WorkerError> {
 
 /// What one step found on a disk.
 #[derive(Default)]
-struct Found {
+struct StepResult {
     position: Position,
     bytes: u64,
     blocks: u64,
@@ -292,7 +292,7 @@ impl Scrub {
         &self,
         background: &Arc<Background>,
         disk: DiskId,
-        found: &Found,
+        found: &StepResult,
     ) -> Result<u64, WorkerError> {
         let node = &background.node;
         let mut faults = 0;
@@ -303,7 +303,7 @@ impl Scrub {
         }
         for block in &found.suspects {
             match node.blocks.locate(*block).await? {
-                Some(at) if at.disk == disk && at.place == Place::Plain => {
+                Some(at) if at.disk == disk && at.place == DiskAddress::Plain => {
                     faults += u64::from(verify(background, *block, &at).await?);
                 }
                 _ => drop(remove_unnamed(node, *block, disk).await),
@@ -319,7 +319,7 @@ impl Scrub {
     }
 
     /// What is live in a segment that was read from end to end while nothing in it was released.
-    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &Found) -> Option<Counting> {
+    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &StepResult) -> Option<Counting> {
         let mut state = self.0.lock();
         if found.position.files && from.files {
             return None;
@@ -338,12 +338,12 @@ impl Scrub {
 }
 
 /// Reads a disk from a position on. Blocks its thread.
-fn read_on(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
+fn read_on(node: &Node, disk: DiskId, position: Position) -> Result<StepResult, TablesError> {
     if position.files { read_files(node, disk, position) } else { read_segment(node, disk, position) }
 }
 
-fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
-    let mut found = Found { position, ..Found::default() };
+fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<StepResult, TablesError> {
+    let mut found = StepResult { position, ..StepResult::default() };
     let mut segments =
         node.blocks.store.segments(disk).into_keys().filter(|segment| *segment >= position.segment);
     let Some(segment) = segments.next() else {
@@ -363,8 +363,8 @@ fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<Found, 
     Ok(found)
 }
 
-fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<Found, TablesError> {
-    let mut found = Found { position, ..Found::default() };
+fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<StepResult, TablesError> {
+    let mut found = StepResult { position, ..StepResult::default() };
     while found.bytes < STEP_BYTES && !found.position.done {
         let Position { directory, after, .. } = found.position;
         let Ok(files) = node.blocks.store.scan_files_after(disk, directory, after) else { return Ok(found) };
@@ -387,13 +387,13 @@ fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<Found, Ta
     Ok(found)
 }
 
-impl Found {
+impl StepResult {
     fn read_file(&mut self, node: &Node, disk: DiskId, item: ScanItem) -> Result<(), TablesError> {
         match item {
             ScanItem::Block { hash, location } => {
                 self.bytes += u64::from(location.len);
                 self.blocks += 1;
-                if !entry(node, &hash)?.is_some_and(|at| at.disk == disk && at.place == Place::Plain) {
+                if !entry(node, &hash)?.is_some_and(|at| at.disk == disk && at.place == DiskAddress::Plain) {
                     self.unnamed.push(hash);
                 }
                 self.position.after = Some(hash);

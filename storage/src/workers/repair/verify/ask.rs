@@ -1,6 +1,6 @@
 //! The checks that need other nodes: whether the rows that a row refers to exist, and whether replicas are equal.
 
-use super::findings::Found;
+use super::findings::StepFindings;
 use super::rows::{Claim, Page};
 use crate::meta::Space;
 use crate::node::Node;
@@ -44,7 +44,7 @@ pub(super) async fn claims(
     node: &Arc<Node>,
     page: Page,
     lost: &BTreeSet<Hash>,
-    found: &mut Found,
+    found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     found.rows += page.rows;
     *found.pending.entry("tombstone").or_default() += page.tombstones;
@@ -284,7 +284,7 @@ async fn reference_has_version(node: &Arc<Node>, reference: &BlockRefRow) -> Res
 pub(super) async fn replicas(
     node: &Arc<Node>,
     partition: Partition,
-    found: &mut Found,
+    found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     if !is_first(node, partition) {
         return Ok(());

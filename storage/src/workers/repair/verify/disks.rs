@@ -1,7 +1,7 @@
 //! The local checks of blocks: compares the index with the references and the disks, and counts queued work.
 
-use super::findings::Found;
-use crate::blocks::{Location, Place, ScanDepth, ScanItem};
+use super::findings::StepFindings;
+use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::Overlay;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 const PAGE: usize = 4096;
 
 /// Every block in the index must be referred to.
-pub(super) async fn index(node: &Arc<Node>, found: &mut Found) -> Result<(), WorkerError> {
+pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
     let mut from = Vec::new();
     loop {
         let tables = node.rows.plane()?.tables;
@@ -66,7 +66,7 @@ pub(super) async fn index(node: &Arc<Node>, found: &mut Found) -> Result<(), Wor
 }
 
 /// Every file on the disks must be in the index; dead records of packed files wait for compaction.
-pub(super) async fn files(node: &Arc<Node>, found: &mut Found) -> Result<(), WorkerError> {
+pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
     let (dead, stray, damaged) = node
         .blocking(move |node| {
             let (mut dead, mut stray, mut damaged) = (0u64, Vec::new(), Vec::new());
@@ -78,8 +78,8 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut Found) -> Result<(), Wor
                         let known = entry.is_some_and(|entry| entry.same_place(&location));
                         match location.place {
                             _ if known => {}
-                            Place::Packed { .. } => dead += u64::from(location.len),
-                            Place::Plain => stray.push(format!("{hash} on disk {}", location.disk)),
+                            DiskAddress::Packed { .. } => dead += u64::from(location.len),
+                            DiskAddress::Plain => stray.push(format!("{hash} on disk {}", location.disk)),
                         }
                     }
                     ScanItem::Damaged { path, offset, bytes, reason, .. } => {
@@ -107,7 +107,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut Found) -> Result<(), Wor
 }
 
 /// How much work is queued.
-pub(super) async fn queue(node: &Arc<Node>, found: &mut Found) -> Result<(), WorkerError> {
+pub(super) async fn queue(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
     for (kind, name) in [
         (Kind::DropVersion, "queued: versions to drop"),
         (Kind::DropParts, "queued: uploads to clean up"),

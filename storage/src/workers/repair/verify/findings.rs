@@ -49,7 +49,7 @@ impl Verification {
     }
 
     /// Adds what a step found and goes on at `next` (none: the round is over), unless another round was begun meanwhile.
-    pub(super) fn add(&self, round: u64, found: Found, next: Option<Cursor>) {
+    pub(super) fn add(&self, round: u64, found: StepFindings, next: Option<Cursor>) {
         let mut state = self.0.lock();
         if state.findings.round != round {
             return;
@@ -76,7 +76,7 @@ impl Verification {
 
 /// What one step found.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct StepFindings {
     pub(super) rows: u64,
     pub(super) references: u64,
     pub(super) blocks: u64,
@@ -85,7 +85,7 @@ pub(super) struct Found {
     pub(super) pending: BTreeMap<&'static str, u64>,
 }
 
-impl Found {
+impl StepFindings {
     pub(super) fn wrong(&mut self, kind: &'static str, what: impl Into<String>) {
         self.wrong.push((kind, what.into()));
     }

@@ -15,7 +15,7 @@ mod rows;
 pub use findings::Verification;
 
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
-use findings::{Cursor, Found};
+use findings::{Cursor, StepFindings};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Worker for Verify {
         let Some(cursor) = background.verification.cursor() else {
             return Ok(Next::After(Duration::from_hours(1)));
         };
-        let mut found = Found::default();
+        let mut found = StepFindings::default();
         let next = if let Some(&partition) = cursor.partitions.get(cursor.at) {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;

@@ -1,6 +1,6 @@
 //! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes the partition's sums.
 
-use super::findings::Found;
+use super::findings::StepFindings;
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
@@ -119,7 +119,7 @@ fn claim_of<R: Row>(row: &R) -> Option<Claim> {
 pub(super) async fn sums(
     node: &Arc<Node>,
     partition: Partition,
-    found: &mut Found,
+    found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     let wrong = node.blocking(move |node| {
         let view = node.rows.engine.snapshot();
