@@ -295,9 +295,9 @@ async fn reading_ahead_gives_way_to_clients_but_not_to_who_fetches() {
             .unwrap();
     }
     assert!(put(node, 0).await);
-    let stretch = async || read_ahead::answer(node, DiskPosition::before(0)).await.unwrap().blocks.len();
-    assert_eq!(stretch().await, 4);
+    let batch = async || read_ahead::answer(node, DiskPosition::before(0)).await.unwrap().blocks.len();
+    assert_eq!(batch().await, 4);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(read(node, 0).await);
-    assert_eq!(stretch().await, 7);
+    assert_eq!(batch().await, 7);
 }

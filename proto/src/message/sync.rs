@@ -104,7 +104,7 @@ impl DiskPosition {
     }
 }
 
-/// Has the node read the next stretch of its disks into memory, for who is about to fetch many blocks.
+/// Has the node read the next batch of its disks into memory, for who is about to fetch many blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAhead {
     pub from: DiskPosition,

@@ -11,7 +11,7 @@
 //! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
 
 use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
-use super::scan_batch::Stretch;
+use super::scan_batch::ScanBatch;
 use crate::blocks::{DiskId, Location};
 use crate::meta::Space;
 use crate::node::Node;
@@ -31,8 +31,8 @@ const SKIP_TIME: Duration = Duration::from_mins(10);
 /// Blocks copied at once: they share syncs.
 const PARALLEL: usize = 32;
 /// Bytes read and copied in one go: while nobody uses the node, and while somebody may have to wait for that.
-const STRETCH: u64 = 32 << 20;
-const STRETCH_IN_USE: u64 = 2 << 20;
+const BATCH_BYTES: u64 = 32 << 20;
+const BATCH_BYTES_IN_USE: u64 = 2 << 20;
 /// On a disk that is short of room, segments are compacted from this share of dead bytes on, in percent.
 const TIGHT_PERCENT: u64 = 10;
 /// A segment that is still written to is worth a new one from this many dead bytes on, or if all of it is dead.
@@ -47,7 +47,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub struct Compaction {
     /// Segments that could not be compacted, and until when they are left alone.
     skipped: Mutex<BTreeMap<(DiskId, u32), Duration>>,
-    /// A step copies one stretch of it. A node that stops in between begins anew.
+    /// A step copies one batch of it. A node that stops in between begins anew.
     begun: Mutex<Option<Chosen>>,
 }
 
@@ -60,7 +60,7 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
 struct Chosen {
     disk: DiskId,
     segment: u32,
-    /// Where the next stretch begins.
+    /// Where the next batch begins.
     offset: u64,
     /// What was live before it.
     blocks: Vec<Hash>,
@@ -116,7 +116,7 @@ impl Compaction {
         report: &Report,
     ) -> Result<Next, WorkerError> {
         let segment = (chosen.disk, chosen.segment);
-        let rest = compact_stretch(background, chosen, report).await.inspect_err(|_| {
+        let rest = compact_batch(background, chosen, report).await.inspect_err(|_| {
             // The others are not held up by it.
             self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
         })?;
@@ -159,8 +159,8 @@ impl Compaction {
     }
 }
 
-/// Copies the next stretch of a segment, and removes the segment after the last. What is left to do.
-async fn compact_stretch(
+/// Copies the next batch of a segment, and removes the segment after the last. What is left to do.
+async fn compact_batch(
     background: &Arc<Background>,
     chosen: Chosen,
     report: &Report,
@@ -170,13 +170,13 @@ async fn compact_stretch(
     if offset == 0 {
         seal(node, disk, segment).await?;
     }
-    let bytes = if node.is_in_use() { STRETCH_IN_USE } else { STRETCH };
+    let bytes = if node.is_in_use() { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
     let records = node.blocks.store.scan_segment(disk, segment, offset)?;
-    let stretch = reading(node, move |node| Ok(Stretch::read(node, records, bytes)?)).await?;
-    let damaged = damaged || stretch.damaged;
-    blocks.extend(stretch.live.iter().map(|(block, _)| *block));
-    report.count(0, copy(background, stretch.live).await?);
-    if let Some(offset) = stretch.next {
+    let batch = reading(node, move |node| Ok(ScanBatch::read(node, records, bytes)?)).await?;
+    let damaged = damaged || batch.damaged;
+    blocks.extend(batch.live.iter().map(|(block, _)| *block));
+    report.count(0, copy(background, batch.live).await?);
+    if let Some(offset) = batch.next {
         return Ok(Some(Chosen { disk, segment, offset, blocks, damaged }));
     }
     if offset > 0 {

@@ -7,12 +7,12 @@ use crate::meta::{MetaError, Space};
 use crate::node::Node;
 use hayloft_common::hash::Hash;
 
-/// Blocks of one stretch at most.
+/// Blocks of one batch at most.
 const MAX_BLOCKS: usize = 1024;
 
-/// What was found in a stretch.
+/// What was found in a batch.
 #[derive(Default)]
-pub(crate) struct Stretch {
+pub(crate) struct ScanBatch {
     /// The records that the index names.
     pub(crate) live: Vec<(Hash, Location)>,
     /// All records, dead ones too.
@@ -24,33 +24,33 @@ pub(crate) struct Stretch {
     pub(crate) next: Option<u64>,
 }
 
-impl Stretch {
+impl ScanBatch {
     /// Reads about `bytes` of the records. Blocks its thread.
     pub(crate) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
-        let mut stretch = Self::default();
+        let mut batch = Self::default();
         for item in records {
             let (hash, location) = match item {
                 ScanItem::Block { hash, location } => (hash, location),
                 ScanItem::Damaged { bytes, .. } => {
-                    stretch.damaged = true;
-                    stretch.bytes += bytes;
+                    batch.damaged = true;
+                    batch.bytes += bytes;
                     continue;
                 }
             };
-            stretch.records += 1;
+            batch.records += 1;
             let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
             if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
-                stretch.live.push((hash, location));
+                batch.live.push((hash, location));
             }
             let size = record_size(location.len as usize);
-            stretch.bytes += size;
+            batch.bytes += size;
             if let DiskAddress::Packed { offset, .. } = location.place
-                && (stretch.bytes >= bytes || stretch.live.len() >= MAX_BLOCKS)
+                && (batch.bytes >= bytes || batch.live.len() >= MAX_BLOCKS)
             {
-                stretch.next = Some(u64::from(offset) + size);
+                batch.next = Some(u64::from(offset) + size);
                 break;
             }
         }
-        Ok(stretch)
+        Ok(batch)
     }
 }

@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::tables::Overlay;
 use crate::tables::queue::{Entry, Work};
 use crate::workers::WorkerError;
-use crate::workers::disks::scan_batch::Stretch;
+use crate::workers::disks::scan_batch::ScanBatch;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -29,7 +29,7 @@ use std::time::Duration;
 /// Blocks that have to be lacking.
 const MANY: usize = 256;
 /// Bytes read for one question.
-const STRETCH: u64 = 32 << 20;
+const BATCH_BYTES: u64 = 32 << 20;
 /// The bytes read per request while clients use the node.
 const BATCH_BYTES_IN_USE: u64 = 4 << 20;
 /// While clients use the node, they get the disk half of the time.
@@ -38,22 +38,22 @@ const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1))
 const BLOCK_WORTH: u64 = 3 << 20;
 /// What may be read of a disk in vain.
 const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
-/// Who takes longer for a stretch is not waited for again.
+/// Who takes longer for a batch is not waited for again.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
 pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
     let is_throttled = node.asked_by_client.is_recent(began);
-    let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { STRETCH };
-    let reply = node.blocking(move |node| next_stretch(node, from, bytes)).await?;
+    let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
+    let reply = node.blocking(move |node| next_batch(node, from, bytes)).await?;
     if is_throttled {
         tokio::time::sleep(THROTTLE.pause_after(node.env.now().saturating_sub(began))).await;
     }
     Ok(reply)
 }
 
-fn next_stretch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadReply, RpcError> {
+fn next_batch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadReply, RpcError> {
     let store = &node.blocks.store;
     for disk in store.disks().into_iter().filter(|disk| disk.readable && disk.disk.0 >= from.disk) {
         let disk = disk.disk;
@@ -62,11 +62,11 @@ fn next_stretch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAhead
         let mut segments = store.segments(disk).into_keys();
         let Some(segment) = segments.rfind(|segment| (1..=from.segment).contains(segment)) else { continue };
         let offset = if segment == from.segment { from.offset.min(u32::MAX.into()) } else { 0 };
-        let stretch = Stretch::read(node, store.scan_segment(disk, segment, offset)?, bytes)?;
-        let (segment, offset) = stretch.next.map_or((segment - 1, 0), |offset| (segment, offset));
+        let batch = ScanBatch::read(node, store.scan_segment(disk, segment, offset)?, bytes)?;
+        let (segment, offset) = batch.next.map_or((segment - 1, 0), |offset| (segment, offset));
         return Ok(ReadAheadReply {
-            blocks: stretch.live.into_iter().map(|(block, _)| block).collect(),
-            bytes: stretch.bytes,
+            blocks: batch.live.into_iter().map(|(block, _)| block).collect(),
+            bytes: batch.bytes,
             next: Some(DiskPosition { disk: disk.0, segment, offset }),
         });
     }
@@ -104,7 +104,7 @@ impl Source {
         self.next.is_none()
     }
 
-    /// Has the next stretch read: what is to be fetched of it.
+    /// Has the next batch read: what is to be fetched of it.
     pub(crate) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
         let Some(from) = self.next.take() else { return Vec::new() };
         self.read(node, from).await.unwrap_or_else(|error| {
@@ -123,7 +123,7 @@ impl Source {
         Ok(tasks)
     }
 
-    /// Where to go on after a stretch of so many bytes, of whose blocks so many were lacking.
+    /// Where to go on after a batch of so many bytes, of whose blocks so many were lacking.
     fn account(
         &mut self,
         from: DiskPosition,
@@ -166,10 +166,10 @@ mod tests {
     #[test]
     fn a_disk_is_read_as_long_as_that_saves_time() {
         let at = DiskPosition { disk: 7, segment: 1, offset: 0 };
-        let stretches = |lacking| {
+        let batches = |lacking| {
             let mut source = Source { node: NodeId::default(), next: None, credit: CREDIT };
-            (0..1000).find(|_| source.account(at, at, STRETCH, lacking) == Some(DiskPosition::before(8)))
+            (0..1000).find(|_| source.account(at, at, BATCH_BYTES, lacking) == Some(DiskPosition::before(8)))
         };
-        assert_eq!([stretches(0), stretches(8), stretches(16)], [Some(24), Some(96), None]);
+        assert_eq!([batches(0), batches(8), batches(16)], [Some(24), Some(96), None]);
     }
 }

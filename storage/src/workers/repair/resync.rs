@@ -183,8 +183,8 @@ impl Resync {
         let node = &background.node;
         let until = node.env.now() + IN_ORDER;
         let mut sources = std::mem::take(&mut self.0.lock().sources);
-        // One stream over all stretches: the disk here would stand idle between two.
-        let (read, mut stretches) = mpsc::channel::<Vec<Task>>(1);
+        // One stream over all batches: the disk here would stand idle between two.
+        let (read, mut batches) = mpsc::channel::<Vec<Task>>(1);
         let read_on = async move {
             while !sources.is_empty()
                 && let Ok(place) = read.reserve().await
@@ -197,7 +197,7 @@ impl Resync {
             }
             sources
         };
-        let tasks = stream::poll_fn(move |cx| stretches.poll_recv(cx)).flat_map(stream::iter).boxed();
+        let tasks = stream::poll_fn(move |cx| batches.poll_recv(cx)).flat_map(stream::iter).boxed();
         let (sources, finished) = tokio::join!(read_on, self.fetch_all(background, tasks, report));
         finish(node, &finished).await?;
         let mut state = self.0.lock();

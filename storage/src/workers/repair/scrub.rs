@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::rounds::Round;
 use crate::tables::TablesError;
 use crate::workers::disks::block_copies::{entries_in_segment, remove_unnamed, verify};
-use crate::workers::disks::scan_batch::Stretch;
+use crate::workers::disks::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::codec::{self, Format};
 use hayloft_common::hash::Hash;
@@ -352,14 +352,14 @@ fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<StepRes
     };
     let offset = if segment == position.segment { position.offset } else { 0 };
     let Ok(records) = node.blocks.store.scan_segment(disk, segment, offset) else { return Ok(found) };
-    let stretch = Stretch::read(node, records, STEP_BYTES)?;
-    let live_bytes = stretch.live.iter().map(|(_, location)| record_size(location.len as usize)).sum();
-    (found.bytes, found.blocks) = (stretch.bytes, stretch.records);
-    found.live = (stretch.live.len() as u64, live_bytes);
-    found.damaged.extend(stretch.damaged.then_some(segment));
-    found.segment_done = stretch.next.is_none().then_some(segment);
+    let batch = ScanBatch::read(node, records, STEP_BYTES)?;
+    let live_bytes = batch.live.iter().map(|(_, location)| record_size(location.len as usize)).sum();
+    (found.bytes, found.blocks) = (batch.bytes, batch.records);
+    found.live = (batch.live.len() as u64, live_bytes);
+    found.damaged.extend(batch.damaged.then_some(segment));
+    found.segment_done = batch.next.is_none().then_some(segment);
     (found.position.segment, found.position.offset) =
-        stretch.next.map_or((segment.saturating_add(1), 0), |offset| (segment, offset));
+        batch.next.map_or((segment.saturating_add(1), 0), |offset| (segment, offset));
     Ok(found)
 }
 
