@@ -32,7 +32,7 @@ use tokio_util::io::poll_read_buf;
 const BATCH_SMALL: usize = 32 << 10;
 const BATCH_BULK: usize = 256 << 10;
 /// Room for what is read at a time, where frames are small.
-const ROOM_SMALL: usize = 16 << 10;
+const SMALL_READ_BYTES: usize = 16 << 10;
 /// Segments of one write.
 const SLICES: usize = 32;
 /// Reads in a row before what they brought is handled.
@@ -196,7 +196,7 @@ impl Link {
         for _ in 0..READS {
             let stream = Pin::new(&mut self.stream);
             let read = match self.kind {
-                Kind::Small => poll_read_buf(stream, cx, self.decoder.buffer(ROOM_SMALL)),
+                Kind::Small => poll_read_buf(stream, cx, self.decoder.buffer(SMALL_READ_BYTES)),
                 Kind::Bulk => poll_read_buf(stream, cx, &mut self.decoder.exact_buffer()),
             };
             match read {

@@ -491,7 +491,7 @@ async fn engine_fails(node: &Arc<Node>) -> String {
             Err(_) => format!("a write has not completed within {ENGINE_PATIENCE:?}"),
             Ok(_) => continue,
         };
-        if node.rows.metadata_space.has_room(0) {
+        if node.rows.metadata_space.has_free_space(0) {
             return reason;
         }
         tracing::warn!(

@@ -41,7 +41,7 @@ pub enum SnapshotError {
         "not enough free space for a snapshot in {path}: it may need {needed} bytes, and {available} are available beyond the \
          metadata's reserve; set metadata_snapshots_dir to another file system, or free some space"
     )]
-    NoRoom { path: PathBuf, needed: u64, available: u64 },
+    NoSpace { path: PathBuf, needed: u64, available: u64 },
     #[error("the node is stopping")]
     Stopping,
 }
@@ -85,7 +85,7 @@ impl Snapshots {
         let unfinished = self.dir.join(format!("{name}{UNFINISHED}"));
         self.remove_unfinished()?;
         make_dir(&unfinished)?;
-        self.check_room(engine)?;
+        self.check_free_space(engine)?;
         let view = engine.snapshot();
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
         let entries = copy_all(&*view, &copy)?;
@@ -111,7 +111,7 @@ impl Snapshots {
     }
 
     /// A copy that fills the file system would end the node's writes, too.
-    fn check_room(&self, engine: &dyn Engine) -> Result<(), SnapshotError> {
+    fn check_free_space(&self, engine: &dyn Engine) -> Result<(), SnapshotError> {
         let space =
             RealDisk::new(&self.dir).space().map_err(io("cannot read the free space of", &self.dir))?;
         let needed = engine.stats().bytes();
@@ -119,7 +119,7 @@ impl Snapshots {
         if needed <= available {
             return Ok(());
         }
-        Err(SnapshotError::NoRoom { path: self.dir.clone(), needed, available })
+        Err(SnapshotError::NoSpace { path: self.dir.clone(), needed, available })
     }
 
     /// Complete snapshots, oldest first, with their dates in milliseconds.

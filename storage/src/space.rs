@@ -43,7 +43,7 @@ impl MetadataSpace {
     }
 
     /// Whether `bytes` more can be written without writes being refused then.
-    pub fn has_room(&self, bytes: u64) -> bool {
+    pub fn has_free_space(&self, bytes: u64) -> bool {
         self.now().is_none_or(|(available, total)| available >= reserve(total) + bytes)
     }
 

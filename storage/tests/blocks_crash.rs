@@ -19,9 +19,9 @@ async fn work(store: &BlockStore, index: &MemoryIndex, live: &mut BTreeMap<Hash,
             index.insert(hash, location);
             live.insert(hash, (seed, len));
         }
-        // Twice: room is made when nothing was put since the last time.
-        store.make_room();
-        store.make_room();
+        // Twice: preallocation runs only if nothing was put since the last call.
+        store.preallocate();
+        store.preallocate();
         let oldest = live.iter().min_by_key(|(_, (seed, _))| *seed).map(|(hash, _)| *hash);
         if let Some(hash) = oldest.filter(|_| seed % 2 == 0) {
             live.remove(&hash);
@@ -52,7 +52,7 @@ async fn check(store: &BlockStore, index: &MemoryIndex, live: &BTreeMap<Hash, (u
 /// Crashes after `step` operations, then in each of some further `rounds`.
 async fn crash_at(step: u64, seed: u64, rounds: u64, is_slow: bool) -> bool {
     let (disk, index, mut live) = (MemoryDisk::new("a"), MemoryIndex::default(), BTreeMap::new());
-    disk.want_room(is_slow);
+    disk.set_preallocation(is_slow);
     disk.crash_after(step);
     if let Ok(store) = try_open(vec![memory(&disk)], &index) {
         work(&store, &index, &mut live, 0).await;

@@ -34,7 +34,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
                     "{seed}"
                 );
             }
-            // Where syncs are slow, room was made ahead.
+            // Where syncs are slow, space was preallocated.
             store.close();
             drop(store);
             store = open();
@@ -382,7 +382,7 @@ async fn puts_that_wait_together_share_one_sync() {
 #[tokio::test]
 async fn no_zeros_are_written_for_a_small_batch_between_large_ones() {
     let disk = MemoryDisk::new("a");
-    disk.want_room(true);
+    disk.set_preallocation(true);
     let store = open_in_turn(&disk);
     put_together(&store, 0..30, 60_000).await;
     let before = disk.used();
@@ -492,24 +492,24 @@ async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_who
 }
 
 #[tokio::test]
-async fn room_made_ahead_reaches_into_the_next_segment_and_goes_at_a_stop() {
+async fn preallocation_extends_into_the_next_segment_and_is_truncated_at_shutdown() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
-    disk.want_room(true);
+    disk.set_preallocation(true);
     let store = open(&[&disk], &index);
     let has_spare = || disk.exists("tmp/segment").unwrap();
     let mut spares = Vec::new();
     for seed in 0..8 {
         put(&store, &index, seed, 900).await;
-        store.make_room();
-        store.make_room();
+        store.preallocate();
+        store.preallocate();
         spares.push(has_spare());
     }
     assert_eq!(spares, [false, true, true, false, false, true, true, false]);
     for seed in 8..10 {
         put(&store, &index, seed, 900).await;
     }
-    store.make_room();
-    store.make_room();
+    store.preallocate();
+    store.preallocate();
     assert!(has_spare());
     store.close();
     assert!(!has_spare());

@@ -133,7 +133,7 @@ fn loses_the_last_put_without_notes() -> bool {
 fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
     for seed in 0..24_u64 {
         let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
-        disks[0].want_room(seed % 2 == 0);
+        disks[0].set_preallocation(seed % 2 == 0);
         let machine = machine(&disks);
         let crash = || {
             machine.metadata.crash(seed / 3);

@@ -136,7 +136,7 @@ fn address(host: HostId) -> String {
 /// An empty disk; every other one is slow to sync, as hard disks are, unless the room made there would take all memory.
 fn new_disk(number: usize, host: HostId, knobs: &Knobs) -> disk::MemoryDisk {
     let disk = disk::MemoryDisk::new(format!("disk{number}"));
-    disk.want_room((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
+    disk.set_preallocation((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
     disk
 }
 

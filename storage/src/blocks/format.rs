@@ -15,7 +15,7 @@
 //! A packed block may be followed by a note: a record with the magic "HNOT" and the block's hash, whose payload says what is
 //! written to the metadata with the block (`notes.rs`). Release 0.1 passes over notes as it does over damaged bytes.
 //!
-//! Zeros between records are room made ahead, or the hole that a deleted block left.
+//! Zeros between records are preallocated space, or the hole that a deleted block left.
 //!
 //! A record says by itself which block it holds and where it belongs (`place` is segment and offset, or
 //! `u64::MAX` in a file of its own), so the index can be rebuilt by scanning, and a record that was

@@ -434,14 +434,14 @@ impl BlockStore {
         envelope: Bytes,
         note: Bytes,
     ) -> Result<Location, BlockError> {
-        let room = claim_room(volume, envelope.len()).await?;
+        let queue_space = reserve_queue_space(volume, envelope.len()).await?;
         if self.packs(envelope.len()) || !note.is_empty() {
-            return self.put_packed(volume, purpose, (hash, envelope, note), room).await;
+            return self.put_packed(volume, purpose, (hash, envelope, note), queue_space).await;
         }
         let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
         let on = volume.clone();
         self.blocking(move || {
-            let (_room, _permit) = (room, permit);
+            let (_queue_space, _permit) = (queue_space, permit);
             on.write_plain(purpose, hash, &envelope)
         })
         .await
@@ -452,10 +452,10 @@ impl BlockStore {
         volume: &Arc<Volume>,
         purpose: Purpose,
         (hash, payload, note): (Hash, Bytes, Bytes),
-        room: OwnedSemaphorePermit,
+        queue_space: OwnedSemaphorePermit,
     ) -> Result<Location, BlockError> {
         let (reply, answer) = oneshot::channel();
-        let ticket = Ticket { reply, room, purpose };
+        let ticket = Ticket { reply, queue_space, purpose };
         let lead = volume.queue.lock().push(Pending {
             hash,
             payload,
@@ -495,7 +495,7 @@ impl Drop for Leader {
 }
 
 /// Claims room for a block in the queue of a disk; waits when it is full, up to a number of waiters.
-async fn claim_room(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePermit, BlockError> {
+async fn reserve_queue_space(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePermit, BlockError> {
     struct Waiting<'a>(&'a AtomicUsize);
     impl Drop for Waiting<'_> {
         fn drop(&mut self) {
@@ -507,7 +507,7 @@ async fn claim_room(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePe
         return Err(BlockError::Busy { disk: volume.name.clone() });
     }
     let _waiting = Waiting(&volume.waiting);
-    volume.room.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
+    volume.queue_space.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
 }
 
 /// A disk id that no disk in use has.

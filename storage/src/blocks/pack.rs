@@ -52,9 +52,9 @@ impl<T> Pending<T> {
 
 const PAGE: usize = 4096;
 /// The bytes preallocated per step while idle, and the minimum preallocated after a batch.
-const AHEAD: u64 = 4 << 20;
+const PREALLOCATION_STEP: u64 = 4 << 20;
 /// Preallocation after a batch grows with the segment up to this limit, because it costs the same syncs whatever its size.
-const MOST_AHEAD: u64 = 16 << 20;
+const MAX_PREALLOCATION_STEP: u64 = 16 << 20;
 /// The preallocated file that becomes the next segment. It is among the temporary files, which every startup removes.
 const SPARE: &str = "tmp/segment";
 /// Nothing is preallocated after a batch above this size, because its cost is dominated by the write rather than the sync.
@@ -179,30 +179,30 @@ impl PackWriter {
     }
 
     /// Preallocates one step towards `most` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
-    pub(super) fn make_room(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
+    pub(super) fn preallocate(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
         let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
             Some(current) => current,
             None => self.roll(disk).map_err(WriteError::Write)?,
         };
         let end = current.tail + most.min(self.segment_size);
-        let room = end.min(self.segment_size).saturating_sub(current.filled).min(AHEAD);
-        let made = if room > 0 {
-            let (zeros, at) = (vec![0; room as usize], current.filled);
+        let len = end.min(self.segment_size).saturating_sub(current.filled).min(PREALLOCATION_STEP);
+        let made = if len > 0 {
+            let (zeros, at) = (vec![0; len as usize], current.filled);
             current.file.write_at(&zeros, at).map_err(WriteError::Write).and_then(|()| current.sync(disk))
         } else {
             Ok(())
         };
         if made.is_ok() {
-            current.filled += room;
+            current.filled += len;
         }
         self.current = Some(current);
         made?;
-        Ok(room > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
+        Ok(len > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
     }
 
     /// Preallocates one more step of the spare file, up to `len` bytes. Returns whether the file grew.
     fn make_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
-        let step = AHEAD.min(self.segment_size / 2);
+        let step = PREALLOCATION_STEP.min(self.segment_size / 2);
         if self.spare.as_ref().map_or(0, |(_, filled)| *filled) + step > len {
             return Ok(false);
         }
@@ -252,7 +252,8 @@ impl PackWriter {
         self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
         let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_preallocation()
         {
-            self.segment_size.saturating_sub(end).min(end.clamp(AHEAD, MOST_AHEAD)) as usize
+            self.segment_size.saturating_sub(end).min(end.clamp(PREALLOCATION_STEP, MAX_PREALLOCATION_STEP))
+                as usize
         } else {
             0
         };

@@ -247,7 +247,7 @@ impl Scan {
                     self.work.push_front(Work::Segment(volume, scan));
                     return Ok(());
                 }
-                // Room that was made ahead, or never written.
+                // Preallocated or never written.
                 Err(FormatError::Unwritten) if scan.damage.is_none() => {
                     scan.before = None;
                     scan.offset += HEADER as u64;

@@ -118,12 +118,12 @@ impl BlockStore {
     }
 
     /// Has the disks made ready for the next blocks, where that pays and nobody puts any now.
-    pub fn make_room(&self) {
+    pub fn preallocate(&self) {
         for volume in self.0.disks.read().volumes.values().cloned() {
-            if !volume.making_room.swap(true, Ordering::AcqRel) {
+            if !volume.is_preallocating.swap(true, Ordering::AcqRel) {
                 self.0.env.tasks.run_blocking(Box::new(move || {
-                    volume.make_room();
-                    volume.making_room.store(false, Ordering::Release);
+                    volume.preallocate();
+                    volume.is_preallocating.store(false, Ordering::Release);
                 }));
             }
         }

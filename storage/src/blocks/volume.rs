@@ -25,15 +25,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Room is made where there is space for so many segments.
-const ROOM_SHARE: u64 = 16;
-/// A disk that has taken fewer batches of blocks since the start gets only so much room, in bytes.
+/// Preallocation requires free space for this many segments.
+const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
+/// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
 const LITTLE_USED: (u64, u64) = (64, 96 << 20);
 
-/// What a packed put waits for, and the room it holds in the queue.
+/// What a packed put waits for, and its share of the write queue.
 pub(super) struct Ticket {
     pub(super) reply: oneshot::Sender<Result<Location, BlockError>>,
-    pub(super) room: OwnedSemaphorePermit,
+    pub(super) queue_space: OwnedSemaphorePermit,
     pub(super) purpose: Purpose,
 }
 
@@ -59,18 +59,18 @@ pub(super) struct Volume {
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
     packer: Mutex<PackWriter>,
-    /// Batches packed, and how many there were when room was made last.
+    /// Batches packed, and how many there were at the last preallocation.
     batches: AtomicU64,
     seen: AtomicU64,
-    /// Room is being made.
-    pub(super) making_room: AtomicBool,
+    /// Whether a preallocation is running.
+    pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
     pub(super) corrupt: AtomicU64,
     /// Permits for reads, for writes of large blocks, and for bytes waiting to be written. They are held by the
     /// work itself, not by who waits for it: a caller that gave up does not free a thread that hangs in the disk.
     pub(super) reads: Arc<Semaphore>,
     pub(super) writes: Arc<Semaphore>,
-    pub(super) room: Arc<Semaphore>,
+    pub(super) queue_space: Arc<Semaphore>,
     pub(super) waiting: AtomicUsize,
 }
 
@@ -128,12 +128,12 @@ impl Volume {
             packer: Mutex::new(packer),
             batches: AtomicU64::new(0),
             seen: AtomicU64::new(u64::MAX),
-            making_room: AtomicBool::new(false),
+            is_preallocating: AtomicBool::new(false),
             plain: PlainWriter::default(),
             corrupt: AtomicU64::new(0),
             reads: Arc::new(Semaphore::new(config.reads_per_disk)),
             writes: Arc::new(Semaphore::new(config.writes_per_disk)),
-            room: Arc::new(Semaphore::new(config.write_queue)),
+            queue_space: Arc::new(Semaphore::new(config.write_queue)),
             waiting: AtomicUsize::new(0),
             disk,
             config,
@@ -305,7 +305,7 @@ impl Volume {
             match self.need_writable(pending.ticket.purpose) {
                 Ok(()) => allowed.push(pending),
                 Err(error) => {
-                    drop(pending.ticket.room);
+                    drop(pending.ticket.queue_space);
                     let _ = pending.ticket.reply.send(Err(error));
                 }
             }
@@ -328,7 +328,7 @@ impl Volume {
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
                     self.usage.lock().add(&location);
-                    drop(ticket.room);
+                    drop(ticket.queue_space);
                     if ticket.reply.send(Ok(location)).is_err() {
                         // The caller gave up: the block will never be in the index, it is dead.
                         self.usage.lock().remove(&location);
@@ -337,7 +337,7 @@ impl Volume {
             }
             Err(error) => {
                 for Pending { ticket, .. } in batch {
-                    drop(ticket.room);
+                    drop(ticket.queue_space);
                     let _ = ticket.reply.send(Err(error.clone()));
                 }
             }
@@ -467,18 +467,18 @@ impl Volume {
         self.packer.lock().current()
     }
 
-    /// Makes room for the next blocks on a disk that wants it, as long as nobody puts any.
-    pub(super) fn make_room(&self) {
+    /// Preallocates space for the next blocks while the disk is idle, if the disk benefits from it.
+    pub(super) fn preallocate(&self) {
         let batches = self.batches.load(Ordering::Relaxed);
         let is_idle = self.seen.swap(batches, Ordering::Relaxed) == batches;
-        let least = self.config.segment_size.saturating_mul(ROOM_SHARE);
+        let least = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
         let has_space = || self.refresh().is_some_and(|(_, available)| available >= least);
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
         let most = if batches < LITTLE_USED.0 { LITTLE_USED.1 } else { u64::MAX };
         while self.health() == Health::Healthy && !self.queue.lock().is_busy() && has_space() {
-            match self.packer.lock().make_room(&*self.disk, most) {
+            match self.packer.lock().preallocate(&*self.disk, most) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return drop(self.write_failed(&error)),

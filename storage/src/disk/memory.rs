@@ -150,9 +150,9 @@ impl MemoryDisk {
         self.state.lock().capacity = bytes;
     }
 
-    /// From now on writers are told that it pays to write into room that was filled before, or not.
-    pub fn want_room(&self, wants: bool) {
-        self.state.lock().wants_room = wants;
+    /// Sets whether the disk reports that it benefits from preallocation.
+    pub fn set_preallocation(&self, wants: bool) {
+        self.state.lock().preallocates = wants;
     }
 
     /// How many syncs of files and directories were asked for.
@@ -374,7 +374,7 @@ impl Disk for MemoryDisk {
     }
 
     fn wants_preallocation(&self) -> bool {
-        self.state.lock().wants_room
+        self.state.lock().preallocates
     }
 
     fn file_system(&self) -> io::Result<Option<u64>> {

@@ -53,7 +53,7 @@ pub(super) struct State {
     /// See `Disk::file_system`.
     pub(super) file_system: u64,
     pub(super) faults: Faults,
-    pub(super) wants_room: bool,
+    pub(super) preallocates: bool,
     pub(super) operations: u64,
     pub(super) syncs: u64,
     pub(super) cached_files: u64,
@@ -117,7 +117,7 @@ impl State {
             capacity,
             file_system: 1,
             faults: Faults::default(),
-            wants_room: false,
+            preallocates: false,
             operations: 0,
             syncs: 0,
             cached_files: 0,

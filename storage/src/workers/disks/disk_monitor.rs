@@ -24,7 +24,7 @@ pub fn watch(background: &Arc<Background>) {
             if node.blocks.store.has_gone() {
                 revive(&background).await;
             }
-            node.blocks.store.make_room();
+            node.blocks.store.preallocate();
             tokio::time::sleep(INTERVAL).await;
         }
     });

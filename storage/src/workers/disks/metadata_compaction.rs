@@ -50,7 +50,7 @@ impl Worker for MetadataCompaction {
         let spaces = node.rows.engine.stats().spaces;
         for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
             // All of it is written anew before the old files go.
-            if !node.rows.metadata_space.has_room(stats.bytes) {
+            if !node.rows.metadata_space.has_free_space(stats.bytes) {
                 let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
                 if !is_asked && !is_worth_it(&known, is_removing) {
                     // It may just have grown: nothing to tell the operator.
