@@ -30,7 +30,7 @@ const CONTENTION: BackOff =
 /// Changes of others that [`Agreement::change`] builds on before giving up.
 const MAX_REBASES: usize = 10;
 /// How long nodes are waited for that have to be told what was decided; the rest hears of it later.
-const TEACH_PATIENCE: Duration = Duration::from_secs(2);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a layout was not agreed on.
 #[derive(Debug, thiserror::Error)]
@@ -210,7 +210,7 @@ impl Agreement {
                 }
             }
         };
-        if tokio::time::timeout(TEACH_PATIENCE, all).await.is_err() {
+        if tokio::time::timeout(ANNOUNCE_TIMEOUT, all).await.is_err() {
             let rest = async move { while calls.next().await.is_some() {} };
             self.cluster().env().spawn("layout news", rest);
         }

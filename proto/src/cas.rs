@@ -336,10 +336,10 @@ impl Operation {
             let (mut moves, mut errors) = (Moves::default(), Vec::new());
             let mut companion_rows: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
             // Slow nodes get the full timeout only as long as every reply is a promise.
-            let (mut next, mut patient) = (Next::Wait, true);
+            let (mut next, mut wait_for_all) = (Next::Wait, true);
             while next == Next::Wait {
                 let Some((node, result)) =
-                    fanout::next_write(&self.cluster, &mut calls, &self.nodes, patient).await
+                    fanout::next_write(&self.cluster, &mut calls, &self.nodes, wait_for_all).await
                 else {
                     next = self.silent();
                     break;
@@ -352,7 +352,7 @@ impl Operation {
                 });
                 next = match answer {
                     Ok(answer) => {
-                        patient &= matches!(answer.reply, Prepared::Promised { .. });
+                        wait_for_all &= matches!(answer.reply, Prepared::Promised { .. });
                         self.proposer.on_prepare(node, ballot, answer)
                     }
                     Err(error) => self.note(node, error, &mut moves, &mut errors).await,
@@ -391,17 +391,17 @@ impl Operation {
         let message = Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows });
         let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
-        let (mut next, mut patient) = (Next::Wait, true);
+        let (mut next, mut wait_for_all) = (Next::Wait, true);
         while next == Next::Wait {
             let Some((node, result)) =
-                fanout::next_write(&self.cluster, &mut calls, &self.nodes, patient).await
+                fanout::next_write(&self.cluster, &mut calls, &self.nodes, wait_for_all).await
             else {
                 next = self.silent();
                 break;
             };
             next = match result {
                 Ok((reply, _)) => {
-                    patient &= reply == cas::AcceptReply::Accepted;
+                    wait_for_all &= reply == cas::AcceptReply::Accepted;
                     self.proposer.on_accept(node, ballot, reply)
                 }
                 Err(error) => self.note(node, error, &mut moves, &mut errors).await,

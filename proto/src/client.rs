@@ -215,7 +215,7 @@ impl Pool {
     }
 
     /// Tries now to reach peers that seem to be down, not after their back-off. Whether there is a connection to one in time.
-    pub(crate) async fn reach(&self, nodes: &[NodeId], patience: Duration) -> bool {
+    pub(crate) async fn reach(&self, nodes: &[NodeId], timeout: Duration) -> bool {
         let peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         if peers.is_empty() {
             return false;
@@ -233,7 +233,7 @@ impl Pool {
         tokio::select! { biased;
             _ = futures::future::select_all(up) => true,
             () = try_again => false,
-            () = tokio::time::sleep(patience) => false,
+            () = tokio::time::sleep(timeout) => false,
         }
     }
 

@@ -44,7 +44,7 @@ const SUSPECT_FOR: Duration = Duration::from_secs(1);
 pub(crate) const NEAR: Duration = Duration::from_millis(3);
 
 /// What a block may take longer than a small call: a seek on a busy disk, a megabyte on a line of 50 Mbit/s.
-const BULK_PATIENCE: Duration = Duration::from_millis(200);
+const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Where a newly learnt layout is kept.
 #[async_trait]
@@ -63,7 +63,7 @@ impl LayoutStore for NoLayoutStore {
     }
 }
 
-/// What speaks for asking a node; the least first.
+/// The sort key for choosing which node to ask: lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Preference {
     /// Not connected, or it kept a call waiting lately.
@@ -316,7 +316,7 @@ impl Cluster {
         };
         match class {
             Class::Small => usual,
-            Class::Bulk => usual + BULK_PATIENCE,
+            Class::Bulk => usual + BULK_HEDGE_MARGIN,
         }
     }
 

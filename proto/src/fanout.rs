@@ -1,16 +1,16 @@
-//! Calling several replicas until enough have answered (`common/docs/design.md`, "Consistency").
+//! Quorum calls with hedging: calls several replicas until enough have replied (`common/docs/design.md`, "Consistency").
 //!
-//! The rule when enough is reached is [`Tracker`]'s (pure, in `common`); here is the waiting around it:
+//! [`Tracker`] (pure, in `common`) decides when a quorum is reached. This module does the calling and waiting:
 //!
-//! - [`write()`] asks every node of every write set and returns at a quorum; the rest goes on in the background.
-//! - [`read`] asks as many nodes as a read quorum needs, nearest first, and one more whenever one fails or is
-//!   slower than it usually is. [`EarlyRead`] lets the caller start work on the first reply.
-//! - [`any`] wants one good answer: nearest replica first, the next when it fails, is bad, or is slow.
+//! - [`write()`] calls every node of every write set and returns at a quorum. The remaining calls continue in the background.
+//! - [`read`] calls as many nodes as a read quorum needs, nearest first. It sends a hedged request to one more node whenever one fails
+//!   or is slower than usual. [`EarlyRead`] lets the caller start work on the first reply.
+//! - [`any`] needs one valid reply. It calls the nearest replica, and the next when that one fails, returns corrupt data or is slow.
 //!
-//! All of them follow the layout: a node that knows a newer epoch refuses and sends its layout, which is learnt before the
-//! operation starts over; one that is behind is told, and the operation starts over after a pause if there is no quorum
-//! without it. So it does if one that could not be reached is back. Within one try the nodes asked, the epoch sent and the
-//! sets counted are of one layout. No operation waits for a time-out while enough other nodes answer.
+//! All three follow layout changes. A node with a newer epoch rejects the call and returns its layout, which the caller adopts before
+//! it retries. A node with an older epoch is sent the layout, and if there is no quorum without it, the operation is retried after a
+//! pause. It is also retried when an unreachable node reconnects. Within one attempt, the nodes called, the epoch sent and the sets
+//! counted all belong to one layout. No operation waits for a timeout while enough other nodes reply.
 
 use crate::body::Body;
 use crate::client::Pool;
@@ -38,7 +38,7 @@ pub(crate) const MAX_EPOCH_RETRIES: usize = 14;
 const BEHIND: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 /// How long an operation that has no quorum waits for one of the nodes that could not be reached: of two that restart one
 /// after the other, the first is back, and nobody has noticed yet.
-const AWAY_PATIENCE: Duration = Duration::from_secs(1);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why not enough nodes agreed.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +139,7 @@ impl Moves {
 
     async fn is_one_back(&self) -> bool {
         match &self.away {
-            Some((pool, nodes)) => pool.reach(nodes, AWAY_PATIENCE).await,
+            Some((pool, nodes)) => pool.reach(nodes, RECONNECT_TIMEOUT).await,
             None => false,
         }
     }
@@ -233,13 +233,13 @@ pub(crate) async fn next_write<R>(
     cluster: &Cluster,
     calls: &mut FuturesUnordered<Call<R>>,
     nodes: &[NodeId],
-    patient: bool,
+    wait_for_all: bool,
 ) -> Option<(NodeId, Result<(R, Body), RpcError>)> {
-    if patient {
+    if wait_for_all {
         return calls.next().await;
     }
     // Twice: a write may take longer than the calls of which the usual time is known.
-    tokio::time::timeout(2 * patience(cluster, nodes, Class::Small), calls.next()).await.ok().flatten()
+    tokio::time::timeout(2 * hedge_delay(cluster, nodes, Class::Small), calls.next()).await.ok().flatten()
 }
 
 /// Lets the calls that a quorum did not wait for run to their end, within the bound for what they hold for these nodes.
@@ -416,11 +416,11 @@ async fn next_or_hedge<M: Message>(
         if round.waiting.is_empty() {
             return round.calls.next().await;
         }
-        let patience = patience(cluster, &round.asked, M::CLASS);
+        let hedge_delay = hedge_delay(cluster, &round.asked, M::CLASS);
         // Biased: a result that is there beats the timer; the timer can't starve, since each result ends the wait.
         tokio::select! { biased;
             result = round.calls.next() => return result,
-            () = tokio::time::sleep(patience) => {
+            () = tokio::time::sleep(hedge_delay) => {
                 suspect_silent(cluster, &round.asked, &round.replies, &round.errors);
                 ask_next(cluster, message, round);
             }
@@ -429,7 +429,7 @@ async fn next_or_hedge<M: Message>(
 }
 
 /// How long the slowest of the nodes asked usually takes.
-fn patience(cluster: &Cluster, asked: &[NodeId], class: Class) -> Duration {
+fn hedge_delay(cluster: &Cluster, asked: &[NodeId], class: Class) -> Duration {
     asked.iter().map(|node| cluster.hedge_delay(*node, class)).max().unwrap_or_default()
 }
 
@@ -497,11 +497,11 @@ async fn any_of<M: Message, T>(
                 asked.push(node);
                 calls.push(collect(start(cluster, layout.epoch, node, &message, &Bytes::new()), max_body));
             }
-            let patience = patience(cluster, &asked, M::CLASS);
+            let hedge_delay = hedge_delay(cluster, &asked, M::CLASS);
             // Biased: as in next_or_hedge.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
-                () = tokio::time::sleep(patience), if !waiting.is_empty() => {
+                () = tokio::time::sleep(hedge_delay), if !waiting.is_empty() => {
                     if let Some(node) = waiting.pop() {
                         suspect_silent::<()>(cluster, &asked, &[], &errors);
                         asked.push(node);

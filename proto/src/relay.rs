@@ -39,7 +39,7 @@ use tokio::time::Instant;
 const MIN_PLANNED_BYTES: usize = 64 << 10;
 /// How long the nodes of the quorum may take before the others get the block directly: twice what is usual, in these
 /// bounds. What takes long on a thin line must not be sent once more over it.
-const PATIENCE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+const RELAY_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 /// How long a node that took longer is chosen last.
 const OVERDUE_FOR: Duration = Duration::from_mins(1);
 
@@ -158,8 +158,8 @@ impl Relay {
         self.usual.call_took(time.div_f64(self.sharing()), self.cluster.env().now());
     }
 
-    fn patience(&self) -> Duration {
-        let (least, most) = PATIENCE;
+    fn relay_timeout(&self) -> Duration {
+        let (least, most) = RELAY_TIMEOUT_BOUNDS;
         self.usual.stats().p95.map_or(most, |usual| usual.mul_f64(2.0 * self.sharing()).clamp(least, most))
     }
 
@@ -180,12 +180,12 @@ impl Relay {
         let mut silent = direct;
         while wanted > 0 {
             // What is usual may become known meanwhile.
-            let left = self.patience().saturating_sub(began.elapsed()).min(PATIENCE.0);
+            let left = self.relay_timeout().saturating_sub(began.elapsed()).min(RELAY_TIMEOUT_BOUNDS.0);
             // Biased: an answer that is there beats the timer; the timer can't starve, since each call ends once.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
                 () = tokio::time::sleep(left), if !others.is_empty() => {
-                    if self.patience() > began.elapsed() {
+                    if self.relay_timeout() > began.elapsed() {
                         continue;
                     }
                     for node in &silent {

@@ -472,23 +472,24 @@ pub async fn run(
     Ok(())
 }
 
-/// Between two looks at the metadata engine.
-const ENGINE_LOOK: Duration = Duration::from_secs(10);
+/// The time between checks of the metadata engine.
+const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A write that takes longer than this never ends: no disk needs so long to wake up.
-const ENGINE_PATIENCE: Duration = Duration::from_mins(5);
+const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Ready when the metadata engine has failed and a new process could open it: only that takes writes again. While its file
 /// system is full this node is still good for reading. Until then the manager of services hears that all is well.
 async fn engine_fails(node: &Arc<Node>) -> String {
-    let pause = service::watchdog().map_or(ENGINE_LOOK, |interval| interval.min(ENGINE_LOOK));
+    let pause =
+        service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {
         service::well();
         tokio::time::sleep(pause).await;
         let engine = node.rows.engine.clone();
-        let synced = tokio::time::timeout(ENGINE_PATIENCE, node.env.run_blocking(move || engine.sync()));
+        let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
         let reason = match synced.await {
             Ok(Ok(Err(error))) => error.to_string(),
-            Err(_) => format!("a write has not completed within {ENGINE_PATIENCE:?}"),
+            Err(_) => format!("a write has not completed within {ENGINE_WRITE_TIMEOUT:?}"),
             Ok(_) => continue,
         };
         if node.rows.metadata_space.has_free_space(0) {

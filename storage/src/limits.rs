@@ -36,8 +36,8 @@ pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
 pub const MAX_READ_ERRORS: u32 = 16;
 /// Writes in a row that fail for no known fault of the disk, after which it takes no more.
 pub const MAX_ODD_WRITES: u32 = 16;
-/// Looks at a disk in a row that were due while an earlier one was not answered, after which it counts as hanging.
-pub const HANGING_LOOKS: u32 = 8;
+/// A disk counts as hanging after this many consecutive health checks were due while an earlier one had not returned.
+pub const MAX_MISSED_CHECKS: u32 = 8;
 /// Blocks expanding to at most this many bytes are checked on the spot; larger ones in a blocking thread.
 pub const INLINE_CHECK: u64 = 64 << 10;
 

@@ -130,11 +130,11 @@ impl Notes {
         }
     }
 
-    /// Waits for all puts that have started so far. Returns false if some are still running after the timeout `patience`.
-    pub(crate) async fn wait_for_puts(&self, env: &Env, patience: Duration) -> bool {
+    /// Waits for all puts that have started so far. Returns false if some are still running after the timeout `timeout`.
+    pub(crate) async fn wait_for_puts(&self, env: &Env, timeout: Duration) -> bool {
         let Round { held, mut ended } = std::mem::take(&mut *self.round.lock());
         drop(held);
-        if tokio::time::timeout(patience, ended.recv()).await.is_ok() {
+        if tokio::time::timeout(timeout, ended.recv()).await.is_ok() {
             return true;
         }
         // Carry the unfinished puts over into the next round, so that the next checkpoint waits for them too.

@@ -21,7 +21,7 @@ use hayloft_storage::workers::disks::checkpoint;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn key(n: u64) -> String {
     format!("key{n}")
@@ -54,7 +54,7 @@ async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOut
     let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32 }))];
     let put = PutBlock { block: hash, reference: reference(hash, false), reader: None };
     let message = PutWhole { put, write: WriteRows { mode: WriteMode::Put, rows } };
-    let done = node.control.cluster.call(node.id, &message, Body::from(envelope), PATIENCE).await.unwrap();
+    let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();
     (hash, done.0.outcomes[0])
 }
 
@@ -65,7 +65,7 @@ async fn stored(node: &Arc<Node>, n: u64) -> Option<ObjectRow> {
         partition_key,
         sort_key: ObjectRow::sort_key_of(&key(n), Slot::Null),
     };
-    let reply = node.control.cluster.call(node.id, &ask, Body::empty(), PATIENCE).await.unwrap().0;
+    let reply = node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().0;
     reply.row.map(|row| codec::decode(&row).unwrap())
 }
 
@@ -152,7 +152,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                 hashes.push(put(&node, n, 5, len_of(n)).await.0);
                 if n == 20 {
                     let gone = WriteRows { mode: WriteMode::Put, rows: vec![row(3, 6, None)] };
-                    node.control.cluster.call(node.id, &gone, Body::empty(), PATIENCE).await.unwrap();
+                    node.control.cluster.call(node.id, &gone, Body::empty(), TIMEOUT).await.unwrap();
                 }
             }
             hashes
@@ -168,13 +168,8 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                     assert_eq!(row.live().is_some(), n != 3, "seed {seed}, object {n}");
                     if n != 3 {
                         let ask = GetBlock { block: *hash };
-                        let body = node
-                            .control
-                            .cluster
-                            .call(node.id, &ask, Body::empty(), PATIENCE)
-                            .await
-                            .unwrap()
-                            .1;
+                        let body =
+                            node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().1;
                         assert_eq!(body.collect(1 << 20).await.unwrap(), block(n, len_of(n)).1);
                     }
                 }

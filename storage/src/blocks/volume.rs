@@ -50,7 +50,7 @@ pub(super) struct Volume {
     pub(super) file_system: Option<u64>,
     /// A look at the disk is under way, and how many more were due meanwhile.
     pub(super) looking: AtomicBool,
-    pub(super) missed_looks: AtomicU32,
+    pub(super) missed_checks: AtomicU32,
     /// Tries to take the disk back into use since it was gone.
     pub(super) revivals: AtomicU32,
     pub(super) config: Arc<BlockConfig>,
@@ -117,7 +117,7 @@ impl Volume {
             identity,
             file_system,
             looking: AtomicBool::new(false),
-            missed_looks: AtomicU32::new(0),
+            missed_checks: AtomicU32::new(0),
             revivals: AtomicU32::new(0),
             monitor: Mutex::new(monitor),
             usage: Mutex::new(usage),

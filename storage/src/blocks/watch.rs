@@ -12,7 +12,7 @@ use super::index::{BlockIndex, DiskId, Location};
 use super::marker::{self, MarkerFault};
 use super::volume::Volume;
 use super::{Absent, BlockStore, Inner, Noted, Notes, new_disk_id};
-use crate::limits::HANGING_LOOKS;
+use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long to wait for the disks to be looked at; a slow one goes on by itself.
-const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A disk that was not there at the start and is now, but not yet in use.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl BlockStore {
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
         let looks = join_all(volumes.into_iter().map(|volume| self.look(volume)));
-        match tokio::time::timeout(LOOK_PATIENCE, looks).await {
+        match tokio::time::timeout(CHECK_TIMEOUT, looks).await {
             Ok(looks) => looks.into_iter().collect(),
             Err(_) => Ok(()),
         }
@@ -53,14 +53,14 @@ impl BlockStore {
     async fn look(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
         if volume.looking.swap(true, Ordering::Relaxed) {
             // Counted in looks, not in time: a process that was stopped for an hour has not waited for its disks.
-            if volume.missed_looks.fetch_add(1, Ordering::Relaxed) + 1 >= HANGING_LOOKS {
+            if volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS {
                 volume.event(Event::Hangs);
             }
             return Ok(());
         }
         self.blocking(move || {
             volume.look();
-            volume.missed_looks.store(0, Ordering::Relaxed);
+            volume.missed_checks.store(0, Ordering::Relaxed);
             volume.looking.store(false, Ordering::Relaxed);
             volume.event(Event::Answers);
             Ok(())

@@ -221,8 +221,8 @@ impl Service {
         let Request { epoch, message: PollK2v { session }, .. } = request;
         let k2v = self.node.rows.plane()?.commit.k2v().clone();
         let _polling = k2v.hub.polling(session, self.node.env.clock.clone());
-        let patience = tokio::time::sleep(POLL_TIME);
-        tokio::pin!(patience);
+        let deadline = tokio::time::sleep(POLL_TIME);
+        tokio::pin!(deadline);
         loop {
             // Sessions end with their epoch, and when this node finds that it has gone back in time: that wakes, too.
             self.node.control.check_epoch(epoch)?;
@@ -233,7 +233,7 @@ impl Service {
             // Biased: news beat the clock, which can't starve, since news end the wait.
             tokio::select! { biased;
                 () = wake.notified() => {}
-                () = &mut patience => return reply(&PollK2vReply { fired: Vec::new() }),
+                () = &mut deadline => return reply(&PollK2vReply { fired: Vec::new() }),
             }
         }
     }

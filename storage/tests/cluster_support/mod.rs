@@ -36,7 +36,7 @@ use std::time::Duration;
 /// Partitions, as a power of two.
 const BITS: u8 = 2;
 /// Longest wait for background work.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Tasks that can all be stopped at once.
 #[derive(Default)]
@@ -200,7 +200,7 @@ impl TestCluster {
         let clock = Env::real();
         let begin = clock.now();
         while !self.up().all(&done) {
-            if clock.now().saturating_sub(begin) > PATIENCE {
+            if clock.now().saturating_sub(begin) > TIMEOUT {
                 for running in self.machines.iter().filter_map(|machine| machine.running.as_ref()) {
                     eprintln!("{}: {}", running.node.id.short(), describe(running));
                 }
@@ -361,7 +361,7 @@ pub(crate) async fn until(what: &str, done: impl Fn() -> bool) {
     let clock = Env::real();
     let begin = clock.now();
     while !done() {
-        assert!(clock.now().saturating_sub(begin) < PATIENCE, "in vain: {what}");
+        assert!(clock.now().saturating_sub(begin) < TIMEOUT, "in vain: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

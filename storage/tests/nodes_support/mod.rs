@@ -36,7 +36,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A step of a test that takes longer has failed.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 pub(crate) const BITS: u8 = 4;
 
 /// A node's tasks, which a crash drops.
@@ -347,5 +347,5 @@ pub(crate) async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, tries).await.is_ok(), "not so after {PATIENCE:?}: {what}");
+    assert!(tokio::time::timeout(TIMEOUT, tries).await.is_ok(), "not so after {TIMEOUT:?}: {what}");
 }

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// A thread rests after so many lines, so long. A flush behind the longest queue waits for three rests.
-const REST: (u32, Duration) = (32, Duration::from_millis(4));
+const THROTTLE: (u32, Duration) = (32, Duration::from_millis(4));
 
 thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });
 
@@ -18,9 +18,9 @@ thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });
 pub(super) fn prevent() {
     libraries::listen(|module| {
         if module == "fjall::worker_pool" {
-            LINES.set((LINES.get() + 1) % REST.0);
+            LINES.set((LINES.get() + 1) % THROTTLE.0);
             if LINES.get() == 0 {
-                std::thread::sleep(REST.1);
+                std::thread::sleep(THROTTLE.1);
             }
         }
     });

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// A key that nothing is stored at, in any keyspace.
 const NOTHING: &[u8] = &[0];
 /// How long a buffer may take to be written out before its tables are compacted; what is late waits for the next time.
-const PATIENCE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// fjall rewrites a quarter of the files with dead values at a time, the oldest first.
 const MAX_ROUNDS: u32 = 20;
 /// A share of dead values that is let be: one in so many bytes.
@@ -91,10 +91,10 @@ pub(super) fn compact(
 }
 
 fn wait(is_done: impl Fn() -> bool) {
-    for _ in 0..PATIENCE.as_millis() / LOOK.as_millis() {
+    for _ in 0..FLUSH_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if is_done() {
             return;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -20,9 +20,9 @@ use std::time::Duration;
 use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
 
 /// How long to wait for puts of the same group of blocks; while somebody waits, no new one begins.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a disk may take to store a block before it is left alone. The bytes may come later: see [`Stray`].
-const PUT_PATIENCE: Duration = Duration::from_secs(30);
+const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Index entries read at once.
 const INDEX_PAGE: usize = 65_536;
@@ -33,7 +33,7 @@ pub(crate) async fn lock<'a>(
     block: &Hash,
 ) -> Result<RwLockWriteGuard<'a, ()>, WorkerError> {
     let lock = node.blocks.locks.of(block).write();
-    tokio::time::timeout(LOCK_PATIENCE, lock)
+    tokio::time::timeout(LOCK_TIMEOUT, lock)
         .await
         .map_err(|_| WorkerError::Other("timed out waiting for puts that hold the block's lock".into()))
 }
@@ -41,7 +41,7 @@ pub(crate) async fn lock<'a>(
 /// Waits until every put that was under way has had its index entry committed, or has failed.
 pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
     for lock in node.blocks.locks.all() {
-        let waited = tokio::time::timeout(LOCK_PATIENCE, lock.write()).await;
+        let waited = tokio::time::timeout(LOCK_TIMEOUT, lock.write()).await;
         drop(waited.map_err(|_| WorkerError::Other("timed out waiting for puts in flight".into()))?);
     }
     // A put whose caller went away has left its lock, but perhaps a job in the queue.
@@ -49,7 +49,7 @@ pub(crate) async fn wait_for_puts(node: &Arc<Node>) -> Result<(), WorkerError> {
 }
 
 async fn in_time<T>(put: impl Future<Output = Result<T, BlockError>>) -> Result<T, WorkerError> {
-    match tokio::time::timeout(PUT_PATIENCE, put).await {
+    match tokio::time::timeout(PUT_TIMEOUT, put).await {
         Ok(done) => Ok(done?),
         Err(_) => Err(WorkerError::Other("timed out writing the block to disk".into())),
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The time between checkpoints.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for a disk to report where its blocks end, and for puts in flight to finish. On expiry, the checkpoint does not advance.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of notes that are replayed concurrently.
 const PARALLEL: usize = 64;
 
@@ -48,13 +48,13 @@ async fn write_marks(node: &Node, marks: &MarksToMove) -> Result<(), RpcError> {
     let mut batch = Batch::new();
     for disk in &marks.up {
         // A disk that hangs or is missing keeps its old checkpoint.
-        if let Ok(Ok(end)) = tokio::time::timeout(PATIENCE, node.blocks.store.end(*disk)).await {
+        if let Ok(Ok(end)) = tokio::time::timeout(CHECKPOINT_TIMEOUT, node.blocks.store.end(*disk)).await {
             notes::set_mark(&mut batch, &end);
         }
     }
     // Every put that wrote a note before those positions has started by now. Once these puts finish, their rows are in the engine, and
     // the synced commit below makes them durable.
-    if !node.blocks.notes.wait_for_puts(&node.env, PATIENCE).await {
+    if !node.blocks.notes.wait_for_puts(&node.env, CHECKPOINT_TIMEOUT).await {
         return Err(RpcError::Timeout);
     }
     for disk in &marks.away {

@@ -40,7 +40,7 @@ const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
 /// How long a disk may take to say which segment it writes to.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The worker.
 #[derive(Default)]
@@ -132,7 +132,7 @@ impl Compaction {
         let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
         let mut best: Option<(u64, Chosen)> = None;
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-            let appending = tokio::time::timeout(PATIENCE, node.blocks.store.appending(disk.disk)).await;
+            let appending = tokio::time::timeout(SEAL_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
             let least = if disk.tight { least.min(TIGHT_PERCENT) } else { least };
             for (segment, usage) in node.blocks.store.segments(disk.disk) {

@@ -7,7 +7,7 @@ use crate::workers::Background;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between looks at the disks.
+/// The time between checks of the disks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Does so as long as the node runs.

@@ -22,8 +22,8 @@ const OF_ENTRIES: u64 = 4;
 /// The same for the bytes of data that may have been overwritten.
 const DEAD_BYTES: u64 = 64 << 20;
 const OF_BYTES: u64 = 10;
-/// Between looks.
-const LOOK: Duration = Duration::from_secs(15);
+/// The time between checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The worker.
 pub struct MetadataCompaction;
@@ -67,7 +67,7 @@ impl Worker for MetadataCompaction {
             blocking(node, move || engine.compact(stats.space)).await?;
             report.count(1, stats.bytes);
         }
-        Ok(Next::After(LOOK))
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 

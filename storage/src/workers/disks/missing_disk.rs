@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a disk may take to come.
-const PATIENCE: Duration = Duration::from_mins(5);
-/// Between two looks whether others could fill this node again.
-const LOOK: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_mins(5);
+/// The time between checks of whether others could fill this node again.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Nothing that this node holds is trusted any more; it takes a new incarnation.
 pub(crate) async fn trust_nothing(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
@@ -92,12 +92,12 @@ pub(crate) async fn look(
     if node.control.late_notes.load().is_none() {
         return Ok(None);
     }
-    if node.env.now().saturating_sub(node.started) < PATIENCE {
-        return Ok(Some(LOOK));
+    if node.env.now().saturating_sub(node.started) < DISK_TIMEOUT {
+        return Ok(Some(POLL_INTERVAL));
     }
     let partitions = layout.current.partitions_of(node.id);
     if pull::ready_sources(node, layout, &partitions).await?.len() < partitions.len() {
-        return Ok(Some(LOOK));
+        return Ok(Some(POLL_INTERVAL));
     }
     give_up(node, "timed out waiting for the missing disk").await?;
     Ok(None)

@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks whether a snapshot is due.
-const LOOK: Duration = Duration::from_mins(1);
+/// The time between checks of whether a snapshot is due.
+const POLL_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Takes a snapshot whenever the last one is older than `snapshot_interval`.
 pub struct Timed {
@@ -41,13 +41,13 @@ impl Worker for Timed {
         let failed = |e: SnapshotError| WorkerError::Other(e.to_string());
         let last = self.snapshots.complete().map_err(failed)?.last().map(|(date, _)| *date);
         if !self.is_due(node.env.now(), node.env.wall_millis(), last) {
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let taken = self.snapshots.take(&node.env, &node.rows.engine).await.map_err(failed)?;
         *self.taken.lock() = Some(node.env.now());
         report.count(1, taken.bytes);
         report.notes(vec![format!("last: {} ({} entries)", taken.path, taken.entries)]);
-        Ok(Next::After(LOOK))
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 

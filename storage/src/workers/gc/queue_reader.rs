@@ -29,7 +29,7 @@ const VISITS: usize = 20_000;
 /// Entries dated so far ahead get a new date; less is the clock being set right.
 const MAX_TIME_AHEAD: Duration = Duration::from_mins(1);
 /// Bounds of the wait between two passes.
-const LOOK: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));
+const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));
 
 /// When a kind of work is ripe.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ impl Turn {
 
     /// How long to wait before looking again.
     pub(super) fn look(self) -> Duration {
-        (self.delay / 8).clamp(LOOK.0, LOOK.1)
+        (self.delay / 8).clamp(POLL_INTERVAL_BOUNDS.0, POLL_INTERVAL_BOUNDS.1)
     }
 }
 

@@ -22,9 +22,9 @@ pub const NAME: &str = "layout";
 
 /// What each node waits longer than the one before it in order of id.
 const RANK_DELAY: Duration = Duration::from_secs(2);
-/// Between two looks while a change is under way: nodes may go down or come back without any news.
-const LOOK: Duration = Duration::from_secs(1);
-/// Between two looks else; it is woken by every change.
+/// The time between checks while a change is under way: nodes may go down or come back without any news.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between checks else; it is woken by every change.
 const IDLE: Duration = Duration::from_hours(1);
 /// Nodes named in the report.
 const NAMED: usize = 10;
@@ -76,9 +76,9 @@ impl Worker for LayoutDriver {
             *self.ready.lock() = None;
             return Ok(Next::After(IDLE));
         }
-        let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(LOOK)) };
+        let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(POLL_INTERVAL)) };
         if !wait.is_zero() {
-            return Ok(Next::After(wait.min(LOOK)));
+            return Ok(Next::After(wait.min(POLL_INTERVAL)));
         }
         self.advance(node, &layout).await?;
         Ok(Next::Again)
@@ -103,8 +103,8 @@ impl LayoutDriver {
             _ => now,
         };
         *ready = Some((layout.epoch, since));
-        let patience = RANK_DELAY * u32::try_from(rank).unwrap_or(u32::MAX);
-        Some(patience.saturating_sub(now.saturating_sub(since)))
+        let delay = RANK_DELAY * u32::try_from(rank).unwrap_or(u32::MAX);
+        Some(delay.saturating_sub(now.saturating_sub(since)))
     }
 
     async fn advance(&self, node: &Arc<Node>, layout: &ActiveLayout) -> Result<(), WorkerError> {

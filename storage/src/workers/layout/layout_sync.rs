@@ -28,14 +28,14 @@ use tokio::sync::Mutex;
 
 pub const NAME: &str = "layout sync";
 
-/// Between looks when there is nothing to do, or nobody to pull from.
-const LOOK: Duration = Duration::from_secs(1);
+/// The time between checks when there is nothing to do, or nobody to pull from.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Before a node that failed, or refused a partition, is asked again.
 const RETRY: Duration = Duration::from_secs(2);
 /// Partitions whose blocks are looked for in one step.
 const BLOCK_PARTITIONS: usize = 4;
 /// Before blocks that were missing are looked for again: the first is for few, the last for many.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Resync has this long to try before all holders are asked whether a block is lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
@@ -123,13 +123,13 @@ impl Worker for LayoutSync {
         let layout = node.control.cluster.layout();
         if node.control.late_notes.load().is_some() {
             node.control.membership.set_progress(0, layout.current.partitions_of(node.id).len() as u32, 0);
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let holdings = node.control.layout_store.holdings();
         let (version, synced) = (layout.current.version, holdings.synced());
         if layout.is_empty() || synced >= version {
             node.control.membership.set_progress(synced, 0, 0);
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let mut state = self.0.lock().await;
         if state.version != version {
@@ -171,7 +171,7 @@ impl Worker for LayoutSync {
             u32::try_from(rows_left).unwrap_or(u32::MAX),
             blocks_left,
         );
-        Ok(if busy_with_rows || busy_with_blocks { Next::Again } else { Next::After(LOOK) })
+        Ok(if busy_with_rows || busy_with_blocks { Next::Again } else { Next::After(POLL_INTERVAL) })
     }
 }
 
@@ -269,7 +269,7 @@ async fn look(
     if blocks.from.is_none() {
         blocks.left = std::mem::take(&mut blocks.missing);
         blocks.done = blocks.left == 0;
-        let (few, many) = LOOK_AGAIN;
+        let (few, many) = RECHECK_DELAY_BOUNDS;
         let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(few, many);
         blocks.again_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {

@@ -29,8 +29,8 @@ use std::time::Duration;
 
 pub const NAME: &str = "partition drop";
 
-/// Between looks at what has become droppable.
-const LOOK: Duration = Duration::from_secs(2);
+/// The time between checks of what has become droppable.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Entries removed in one job, so that the writes of clients get their turn in between.
 const ENTRIES: usize = 500;
 /// Partitions dropped in one step.
@@ -61,7 +61,7 @@ impl Worker for PartitionDrop {
         leftovers.sort_by_key(|partition| !layout.holds(node.id, *partition));
         report.queue((leftovers.len() + lost.len()) as u64);
         if layout.is_empty() || leftovers.len() + lost.len() == 0 {
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let acks = node.control.membership.progress();
         let mut done = 0;
@@ -84,7 +84,7 @@ impl Worker for PartitionDrop {
         if done > 0 {
             background.workers.wake(layout_sync::NAME);
         }
-        Ok(if done == 0 && batch.is_empty() { Next::After(LOOK) } else { Next::Again })
+        Ok(if done == 0 && batch.is_empty() { Next::After(POLL_INTERVAL) } else { Next::Again })
     }
 }
 

@@ -31,7 +31,7 @@ const IDLE: Duration = Duration::from_secs(5);
 /// Directories of blocks looked at in one step, if they hold little.
 const DIRECTORIES: u8 = 16;
 /// How long a disk may take to list one directory.
-const LIST_PATIENCE: Duration = Duration::from_secs(30);
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The worker.
 #[derive(Default)]
@@ -225,7 +225,7 @@ impl BlockScan {
             last = directory;
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
                 let list = unnamed(node, disk.disk, directory);
-                let Ok(list) = tokio::time::timeout(LIST_PATIENCE, list).await else {
+                let Ok(list) = tokio::time::timeout(LIST_TIMEOUT, list).await else {
                     let error = format!("disk {} timed out listing a directory and was skipped", disk.disk);
                     report.error(node.env.now(), &error);
                     continue;

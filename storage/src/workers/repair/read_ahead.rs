@@ -39,7 +39,7 @@ const BLOCK_WORTH: u64 = 3 << 20;
 /// What may be read of a disk in vain.
 const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
 /// Who takes longer for a batch is not waited for again.
-const PATIENCE: Duration = Duration::from_secs(5);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
 pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
@@ -115,7 +115,7 @@ impl Source {
 
     async fn read(&mut self, node: &Arc<Node>, from: DiskPosition) -> Result<Vec<Task>, WorkerError> {
         let (reply, _) =
-            node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), PATIENCE).await?;
+            node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), BATCH_TIMEOUT).await?;
         let ReadAheadReply { mut blocks, bytes, next } = reply;
         blocks.retain(|block| asked_for(node, block) == Some(self.node));
         let tasks = lacking(node, blocks).await?;

@@ -31,7 +31,7 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Bytes read in one step.
 const STEP_BYTES: u64 = 32 << 20;
 /// How long a disk may take for one step.
-const STEP_PATIENCE: Duration = Duration::from_mins(2);
+const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 /// A disk that took longer is passed over for so long.
 const SKIP_TIME: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -250,7 +250,7 @@ impl Scrub {
         };
         let Some((disk, position)) = next else { return self.finish(background, round).await };
         let read = reading(node, move |node| read_on(node, disk, position));
-        let Ok(read) = tokio::time::timeout(STEP_PATIENCE, read).await else {
+        let Ok(read) = tokio::time::timeout(STEP_TIMEOUT, read).await else {
             self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);
             return Err(WorkerError::Other(format!("disk {disk} timed out on a read and was skipped")));
         };

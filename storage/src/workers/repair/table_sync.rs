@@ -21,8 +21,8 @@ pub const NAME: &str = "table sync";
 
 /// Peers compared with at the same time.
 const PARALLEL: usize = 2;
-/// Between looks at who is reachable.
-const LOOK: Duration = Duration::from_secs(1);
+/// The time between checks of who is reachable.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Before a peer that failed is tried again: twice as long each time, at most the interval.
 const RETRY: Duration = Duration::from_secs(2);
 /// Partitions pulled in one step, from each peer.
@@ -138,7 +138,7 @@ impl Worker for TableSync {
         let node = &background.node;
         let layout = node.control.cluster.layout();
         if layout.is_empty() {
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let now = node.env.now();
         let pool = node.control.cluster.pool();
@@ -150,7 +150,7 @@ impl Worker for TableSync {
             peers.choose(now)
         };
         if chosen.is_empty() {
-            return Ok(Next::After(LOOK));
+            return Ok(Next::After(POLL_INTERVAL));
         }
         let slices = chosen.into_iter().map(|(peer, round)| {
             let layout = &layout;

@@ -28,7 +28,7 @@ use std::time::Duration;
 const AT_ONCE: usize = 64;
 const MISSING_BLOCK: &str = "missing block";
 /// Looks at two replicas before they count as different, and the pause between.
-const LOOKS: usize = 6;
+const COMPARE_ATTEMPTS: usize = 6;
 const PAUSE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -292,7 +292,7 @@ pub(super) async fn replicas(
     let peers = node.control.cluster.layout().current.nodes_of(partition).unwrap_or_default();
     for peer in peers.into_iter().filter(|peer| *peer != node.id) {
         let mut last = Ok(Vec::new());
-        for look in 0..LOOKS {
+        for look in 0..COMPARE_ATTEMPTS {
             if look > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
