@@ -32,7 +32,7 @@ pub const DEFAULT_WRITE_QUEUE: usize = 64 << 20;
 pub const MAX_WAITING_PUTS: usize = 4096;
 /// Open segment files kept per disk for reading.
 pub const OPEN_SEGMENTS_PER_DISK: usize = 128;
-/// Read errors in a row after which a disk is set aside.
+/// Read errors in a row after which a disk is taken offline.
 pub const MAX_READ_ERRORS: u32 = 16;
 /// Writes in a row that fail for no known fault of the disk, after which it takes no more.
 pub const MAX_ODD_WRITES: u32 = 16;

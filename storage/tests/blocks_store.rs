@@ -246,7 +246,7 @@ async fn a_failed_sync_ends_trust_in_a_disk_until_restart() {
 }
 
 #[tokio::test]
-async fn read_only_and_failing_disks_are_set_aside_not_fatal() {
+async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     let (a, b, index) = (MemoryDisk::new("a"), MemoryDisk::new("b"), MemoryIndex::default());
     let store = open(&[&a], &index);
     let hash = put(&store, &index, 1, 500).await;
@@ -323,7 +323,7 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let newer = ours.replace("\"format\": 1", "\"format\": 2").replace("\"crc\": ", "\"crc\": 1");
     marker.write_at(newer.as_bytes(), 0).unwrap();
     assert!(refused(&disk, IDENTITY).contains("format 2, but this release supports formats up to 1"));
-    // With the checksum of the first format it is that one, with a flipped bit: the disk is set aside, or mended if known.
+    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or mended if known.
     let flipped = format!("{} ", ours.replace("\"format\": 1", "\"format\": 3"));
     marker.write_at(flipped.as_bytes(), 0).unwrap();
     let id = store.stats().await.unwrap()[0].id;

@@ -15,7 +15,7 @@ pub struct DiskConfig {
     pub capacity: Option<u64>,
     /// Takes no new blocks and no deletions.
     pub read_only: bool,
-    /// The disk this node knew at this path. If the directory then has no marker, the disk is set aside
+    /// The disk this node knew at this path. If the directory then has no marker, the disk is taken offline
     /// as not mounted; without this it would be taken for a new one.
     pub known_as: Option<DiskId>,
 }

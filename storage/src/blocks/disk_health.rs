@@ -1,4 +1,4 @@
-//! What state a disk is in, and how it changes. Pure: events in, states out.
+//! Disk health: the state machine that quarantines a failing disk by making it read-only or taking it offline. It does no I/O.
 //!
 //! ```text
 //! Healthy ⇄ Full          free space or the configured capacity crossed the reserve, either way
@@ -7,10 +7,10 @@
 //! any but Failed ⇄ Hanging   it does not answer / it answers again
 //! ```
 //!
-//! `ReadOnly` and `Failed` last until the daemon is started again: a failed sync ends trust, since what
-//! the kernel still claims to hold may never have reached the platter. (A disk that was *gone*, see [`Monitor::is_gone`],
-//! may be opened anew before, with a new monitor.) No state is fatal to the daemon:
-//! blocks of a failed disk are answered as unreadable, and fetched from other nodes again.
+//! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
+//! still serves from its cache may never have been written. The exception is a disk that was only missing ([`Monitor::is_gone`]), which
+//! can be reopened with a new monitor. No state is fatal to the daemon: the blocks of a failed disk are reported as unreadable and
+//! fetched again from other nodes.
 
 use serde::Serialize;
 use std::fmt;
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn read_errors_in_a_row_set_a_disk_aside() {
+    fn read_errors_in_a_row_quarantine_a_disk() {
         let mut monitor = Monitor::new(true);
         for _ in 1..MAX_READ_ERRORS {
             assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);

@@ -34,7 +34,7 @@ pub enum BlockError {
     /// The disk was removed from the configuration, or could not be used when the daemon started.
     #[error("data disk {disk} is not in use")]
     UnknownDisk { disk: DiskId },
-    /// The disk was set aside.
+    /// The disk was taken offline.
     #[error("{disk}: {reason}")]
     DiskFailed { disk: String, reason: String },
     #[error("the node is stopping")]

@@ -105,7 +105,7 @@ pub struct BlockStore(Arc<Inner>);
 
 impl BlockStore {
     /// Opens the data directories and marks new ones. Blocks its thread. An error is a mistake in the configuration; disks
-    /// that merely fail are set aside. What they hold is not known yet: [`BlockStore::count`].
+    /// that merely fail are taken offline. What they hold is not known yet: [`BlockStore::count`].
     pub fn open(
         disks: Vec<DiskConfig>,
         identity: Identity,

@@ -75,7 +75,7 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    /// Opens a data directory that is marked as `id`. A disk that fails here is set aside, not refused.
+    /// Opens a data directory that is marked as `id`. A disk that fails here is taken offline, not refused.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         id: DiskId,
@@ -344,7 +344,7 @@ impl Volume {
         }
     }
 
-    /// After a write: an error if the disk was set aside meanwhile. Full is no reason to doubt.
+    /// After a write: an error if the disk was taken offline meanwhile. Full is no reason to doubt.
     fn need_trust(&self) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy | Health::Full => Ok(()),

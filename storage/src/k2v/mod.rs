@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Where the log's record lies in [`Space::Node`]. A copy of the metadata that is put back must not bring it along.
 pub const LOG_KEY: &[u8] = b"k2v_log";
-/// Positions set aside for one run of the process: more than it can use, and room for a million runs.
+/// Positions reserved for one run of the process: more than it can use, and room for a million runs.
 const POSITIONS_PER_RUN: u64 = 1 << 43;
 
 /// The log as it is kept.

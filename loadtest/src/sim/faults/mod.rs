@@ -81,7 +81,7 @@ pub(super) fn heal(world: &World) {
         world.start(host);
     }
     for host in world.storage_hosts() {
-        // A disk that failed stays set aside until its node starts again, and so does a poisoned engine.
+        // A disk that failed stays offline until its node starts again, and so does a poisoned engine.
         if world.needs_restart(host) {
             world.crash(host, true, 0);
             world.start(host);
