@@ -12,7 +12,6 @@ use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
-use crate::notes;
 use crate::observe::{self, Observer};
 use crate::preflight;
 use crate::serve::Service;
@@ -37,6 +36,7 @@ use crate::workers::repair::scrub::Scrub;
 use crate::workers::repair::table_sync::{self, TableSync};
 use crate::workers::repair::verify::Verify;
 use crate::workers::{self, Background, Settings};
+use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
@@ -109,7 +109,7 @@ impl Running {
     pub async fn stop(self) {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
-        if let Err(error) = checkpoint::move_marks(&self.node, true).await {
+        if let Err(error) = checkpoint::advance(&self.node, true).await {
             tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
         }
         let blocks = self.node.blocks.store.clone();
@@ -142,14 +142,14 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty)?);
     let (layout, staged) = layout_store.kept().await;
 
-    let mut noted = notes::find(&*engine, &blocks, &layout)?;
+    let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine)?;
-    let mut late = std::mem::take(&mut noted.late);
+    let mut late = std::mem::take(&mut recovery.late);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_date = reason.bytes().all(|b| b.is_ascii_digit());
         if is_date {
-            noted.give_up();
+            recovery.discard();
         }
         let reason =
             if is_date { format!("a snapshot taken at Unix time {reason} ms was restored") } else { reason };
@@ -159,11 +159,11 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
              those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
         layout_store.outlive(incarnation).await?;
-        notes::forget(&*engine, late.drain(..).map(|mark| mark.disk))?;
+        write_ahead::delete_checkpoints(&*engine, late.drain(..).map(|checkpoint| checkpoint.disk))?;
         snapshot::forget_restored(&*engine)?;
     }
 
-    let late_notes = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
+    let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
 
     let member = Member::new(secret.clone(), Role::Storage);
     let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), parts.rpc.clone()));
@@ -194,7 +194,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         cluster,
         membership: membership.clone(),
         layout_store,
-        late_notes,
+        pending_replay,
         sabotage: parts.sabotage,
     });
     let space = MetadataSpace::new(parts.metadata_disk);
@@ -203,10 +203,10 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
     let node =
         Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
-    if parts.sabotage.forget_notes {
-        noted.give_up();
+    if parts.sabotage.skip_replay {
+        recovery.discard();
     }
-    checkpoint::carry_out(&node, noted).await?;
+    checkpoint::replay(&node, recovery).await?;
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());

@@ -15,7 +15,6 @@ pub mod layout_store;
 pub mod limits;
 pub mod meta;
 pub mod node;
-pub mod notes;
 pub mod observe;
 pub mod preflight;
 pub mod rounds;
@@ -24,6 +23,7 @@ pub mod snapshot;
 pub mod space;
 pub mod tables;
 pub mod workers;
+pub mod write_ahead;
 
 // A direct dependency only so that its version is pinned: `docs/fjall.md` says why.
 use lsm_tree as _;

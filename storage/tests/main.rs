@@ -28,12 +28,12 @@ mod k2v_tables;
 mod layout_driver;
 mod nodes_stay_equal;
 mod nodes_support;
-mod notes;
 mod sync_rows;
 mod tables_list;
 mod tables_order;
 mod tables_recount;
 mod tables_remove;
+mod write_ahead;
 
 use std::sync::atomic::{AtomicU16, Ordering};
 

@@ -74,7 +74,7 @@ async fn replace_node(world: &World) {
 
 fn is_synced(world: &World, host: HostId, version: u64) -> bool {
     world.node(host).is_some_and(|node| {
-        node.control.late_notes.load().is_none() && node.control.layout_store.synced() == version
+        node.control.pending_replay.load().is_none() && node.control.layout_store.synced() == version
     })
 }
 
@@ -108,7 +108,7 @@ fn a_missing_disk_never_returns() {
         world.start(DAMAGED);
         tokio::time::sleep(Duration::from_secs(1)).await;
         let control = &world.node(DAMAGED).unwrap().control;
-        assert!(control.late_notes.load().is_some(), "the node waits for its disk");
+        assert!(control.pending_replay.load().is_some(), "the node waits for its disk");
         let is_member = || (0..PARTITIONS).all(|partition| control.is_member(Partition(partition)));
         completes(&world, LATE_DISK_WAIT, is_member).await;
     });

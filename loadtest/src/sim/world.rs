@@ -440,7 +440,7 @@ impl World {
                 release_early: self.bug == Some(Bug::EarlyBlockDeletion),
                 accept_without_check: self.bug == Some(Bug::AcceptWithoutCheck),
                 promises_not_durable: self.bug == Some(Bug::PromiseNotDurable),
-                forget_notes: false,
+                skip_replay: false,
                 trust_details: self.bug == Some(Bug::TornReads),
                 ignore_locks: self.bug == Some(Bug::UnheldLocks),
                 ignore_changes: self.bug == Some(Bug::ChangesUnseen),

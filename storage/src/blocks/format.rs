@@ -12,8 +12,8 @@
 //! record           header, payload of `length` bytes, zeros up to a multiple of 64
 //! ```
 //!
-//! A packed block may be followed by a note: a record with the magic "HNOT" and the block's hash, whose payload says what is
-//! written to the metadata with the block (`notes.rs`). Release 0.1 passes over notes as it does over damaged bytes.
+//! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload says what is
+//! written to the metadata with the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
 //!
 //! Zeros between records are preallocated space, or the hole that a deleted block left.
 //!
@@ -34,7 +34,7 @@ pub const FORMAT: u8 = 1;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"HAYLSEG\n";
 const RECORD_MAGIC: &[u8; 4] = b"HBLK";
-const NOTE_MAGIC: &[u8; 4] = b"HNOT";
+const REDO_MAGIC: &[u8; 4] = b"HNOT";
 
 /// Why a header or record cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -140,7 +140,7 @@ impl SegmentHeader {
 pub enum RecordKind {
     Block,
     /// What goes with the block before it.
-    Note,
+    Redo,
 }
 
 /// The start of a record, packed or in a file of its own.
@@ -163,9 +163,9 @@ impl RecordHeader {
         Self { kind: RecordKind::Block, hash, disk, place, len, payload_crc }
     }
 
-    /// The same for a note to the block `hash`.
-    pub fn of_note(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
-        Self { kind: RecordKind::Note, ..Self::new(hash, disk, place, payload) }
+    /// The header of the redo record for the block `hash`.
+    pub fn for_redo(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
+        Self { kind: RecordKind::Redo, ..Self::new(hash, disk, place, payload) }
     }
 
     pub fn encode(&self) -> [u8; HEADER] {
@@ -176,7 +176,7 @@ impl RecordHeader {
         let mut out = [0; HEADER];
         out[..4].copy_from_slice(match self.kind {
             RecordKind::Block => RECORD_MAGIC,
-            RecordKind::Note => NOTE_MAGIC,
+            RecordKind::Redo => REDO_MAGIC,
         });
         out[4] = FORMAT;
         out[8..12].copy_from_slice(&self.len.to_le_bytes());
@@ -194,7 +194,7 @@ impl RecordHeader {
         let header = header_bytes(bytes)?;
         let kind = match header.first_chunk() {
             Some(RECORD_MAGIC) => RecordKind::Block,
-            Some(NOTE_MAGIC) => RecordKind::Note,
+            Some(REDO_MAGIC) => RecordKind::Redo,
             _ if *header == [0; HEADER] => return Err(FormatError::Unwritten),
             _ => return Err(FormatError::NoMagic { what }),
         };
@@ -318,10 +318,10 @@ mod tests {
         let golden = "48424c4b01000000070000007069e3f48002000003000000abababababababababababababababab\
                       abababababababababababababababab07000000e4dcafc9";
         assert_eq!(hex::encode(header().encode()), golden);
-        let note = RecordHeader { kind: RecordKind::Note, ..header() };
+        let redo = RecordHeader { kind: RecordKind::Redo, ..header() };
         let golden = "484e4f5401000000070000007069e3f48002000003000000abababababababababababababababab\
                       abababababababababababababababab07000000";
-        assert_eq!(hex::encode(&note.encode()[..HEADER - 4]), golden);
+        assert_eq!(hex::encode(&redo.encode()[..HEADER - 4]), golden);
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
 pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
 pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
-pub use scan::{Noted, Notes, Scan, ScanDepth, ScanItem};
+pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
 pub use usage::SegmentUsage;
@@ -198,17 +198,17 @@ impl BlockStore {
         hash: Hash,
         envelope: Bytes,
     ) -> Result<Location, BlockError> {
-        self.put_with_note(purpose, hash, envelope, Bytes::new()).await
+        self.put_with_redo(purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_for`]. A block with a note (one that is not empty) is packed, whatever its size, with the note behind
-    /// it: both are durable when this returns, and [`BlockStore::notes_from`] finds the note again.
-    pub async fn put_with_note(
+    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, with the record behind
+    /// it: both are durable when this returns, and [`BlockStore::redo_records_from`] finds the record again.
+    pub async fn put_with_redo(
         &self,
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
         let (len, max) = (envelope.len(), self.0.config.max_stored);
         if len > max {
@@ -216,7 +216,7 @@ impl BlockStore {
         }
         self.verify(hash, &envelope).await?;
         let began = self.0.env.now();
-        let put = self.put_noted(purpose, hash, envelope, note).await;
+        let put = self.put_verified_with_redo(purpose, hash, envelope, redo).await;
         if let (Some(metrics), Ok(_)) = (self.0.metrics.get(), &put) {
             metrics.bytes_written.inc_by(len as u64);
             metrics.write_duration.observe(self.0.env.now().saturating_sub(began).as_secs_f64());
@@ -432,11 +432,11 @@ impl BlockStore {
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
         let queue_space = reserve_queue_space(volume, envelope.len()).await?;
-        if self.packs(envelope.len()) || !note.is_empty() {
-            return self.put_packed(volume, purpose, (hash, envelope, note), queue_space).await;
+        if self.packs(envelope.len()) || !redo.is_empty() {
+            return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
         }
         let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
         let on = volume.clone();
@@ -451,7 +451,7 @@ impl BlockStore {
         &self,
         volume: &Arc<Volume>,
         purpose: Purpose,
-        (hash, payload, note): (Hash, Bytes, Bytes),
+        (hash, payload, redo): (Hash, Bytes, Bytes),
         queue_space: OwnedSemaphorePermit,
     ) -> Result<Location, BlockError> {
         let (reply, answer) = oneshot::channel();
@@ -459,7 +459,7 @@ impl BlockStore {
         let lead = volume.queue.lock().push(Pending {
             hash,
             payload,
-            note,
+            redo,
             cached: purpose == Purpose::Read,
             ticket,
         });

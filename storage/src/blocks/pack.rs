@@ -36,8 +36,8 @@ pub(super) struct PackQueue<T> {
 pub(super) struct Pending<T> {
     pub(super) hash: Hash,
     pub(super) payload: Bytes,
-    /// The write-ahead record to store after the block (`notes.rs`), or empty if there is none.
-    pub(super) note: Bytes,
+    /// The write-ahead record to store after the block (`write_ahead.rs`), or empty if there is none.
+    pub(super) redo: Bytes,
     /// Whether the block should stay in the page cache.
     pub(super) cached: bool,
     pub(super) ticket: T,
@@ -45,8 +45,8 @@ pub(super) struct Pending<T> {
 
 impl<T> Pending<T> {
     fn size(&self) -> usize {
-        let note = if self.note.is_empty() { 0 } else { record_size(self.note.len()) };
-        (record_size(self.payload.len()) + note) as usize
+        let redo = if self.redo.is_empty() { 0 } else { record_size(self.redo.len()) };
+        (record_size(self.payload.len()) + redo) as usize
     }
 }
 
@@ -305,12 +305,12 @@ impl Current {
         // Fits in 32 bits: see the relations in limits.rs.
         let place = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
         let mut locations = Vec::with_capacity(batch.len());
-        for Pending { hash, payload, note, .. } in batch {
+        for Pending { hash, payload, redo, .. } in batch {
             let of_block = place(records.end());
             locations.push(Location { disk, place: of_block, len: payload.len() as u32 });
             records.add(&RecordHeader::new(*hash, disk, of_block, payload), payload)?;
-            if !note.is_empty() {
-                records.add(&RecordHeader::of_note(*hash, disk, place(records.end()), note), note)?;
+            if !redo.is_empty() {
+                records.add(&RecordHeader::for_redo(*hash, disk, place(records.end()), redo), redo)?;
             }
         }
         records.buffer.resize(records.buffer.len() + ahead, 0);

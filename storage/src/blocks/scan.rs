@@ -48,18 +48,18 @@ pub enum ScanItem {
     },
 }
 
-/// A packed block with what was written to the metadata with it.
+/// An encoded redo record and the packed block that it follows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Noted {
+pub struct StoredRedo {
     pub block: Hash,
     pub location: Location,
-    pub note: Bytes,
+    pub redo: Bytes,
 }
 
-/// An iterator over the notes on a disk. Blocks its thread. An error is the last item: then notes may be missing.
-pub struct Notes(Scan);
+/// An iterator over the redo records on a disk. Blocks its thread. An error is the last item: then records may be missing.
+pub struct RedoRecords(Scan);
 
-impl Notes {
+impl RedoRecords {
     pub(super) fn new(volume: &Arc<Volume>, from: DiskAddress) -> io::Result<Self> {
         let max_stored = volume.config.max_stored;
         let DiskAddress::Packed { segment: first, offset } = from else {
@@ -70,25 +70,32 @@ impl Notes {
             let from = if segment == first { u64::from(offset) } else { 0 };
             work.push_back(Work::Range(volume.clone(), segment, from.max(HEADER as u64)..u64::MAX));
         }
-        Ok(Self(Scan { work, notes: Some(VecDeque::new()), ..Scan::new([], ScanDepth::Full, max_stored) }))
+        Ok(Self(Scan {
+            work,
+            redo_records: Some(VecDeque::new()),
+            ..Scan::new([], ScanDepth::Full, max_stored)
+        }))
     }
 }
 
-impl Iterator for Notes {
-    type Item = io::Result<Noted>;
+impl Iterator for RedoRecords {
+    type Item = io::Result<StoredRedo>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(noted) = self.0.notes.as_mut().and_then(VecDeque::pop_front) {
+            if let Some(noted) = self.0.redo_records.as_mut().and_then(VecDeque::pop_front) {
                 return Some(Ok(noted));
             }
             if let Some(error) = self.0.failed.take() {
                 self.0.work.clear();
                 return Some(Err(error));
             }
-            // A note is known when the record behind it is read, and the last has none.
+            // A redo record is known when the record behind it is read, and the last has none.
             let at_end = self.0.next().is_none();
-            if at_end && self.0.failed.is_none() && self.0.notes.as_ref().is_none_or(VecDeque::is_empty) {
+            if at_end
+                && self.0.failed.is_none()
+                && self.0.redo_records.as_ref().is_none_or(VecDeque::is_empty)
+            {
                 return None;
             }
         }
@@ -104,7 +111,7 @@ pub struct Scan {
     /// Files up to this path are passed over.
     after: Option<String>,
     /// Those found, if they are wanted.
-    notes: Option<VecDeque<Noted>>,
+    redo_records: Option<VecDeque<StoredRedo>>,
     /// The last error of a disk.
     failed: Option<io::Error>,
 }
@@ -134,7 +141,7 @@ struct SegmentScan {
 struct ValidRecord {
     header: RecordHeader,
     /// Empty for a block.
-    note: Bytes,
+    redo: Bytes,
     /// Where the next record may start.
     next: u64,
 }
@@ -146,7 +153,15 @@ impl Scan {
         max_stored: usize,
     ) -> Self {
         let work = volumes.into_iter().map(Work::Volume).collect();
-        Self { work, ready: VecDeque::new(), depth, max_stored, after: None, notes: None, failed: None }
+        Self {
+            work,
+            ready: VecDeque::new(),
+            depth,
+            max_stored,
+            after: None,
+            redo_records: None,
+            failed: None,
+        }
     }
 
     /// The records in a range of one segment.
@@ -229,15 +244,16 @@ impl Scan {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
             match scan.record(disk, self.max_stored)? {
-                Ok(ValidRecord { header: RecordHeader { kind, hash, place, len, .. }, note, next }) => {
+                Ok(ValidRecord { header: RecordHeader { kind, hash, place, len, .. }, redo, next }) => {
                     self.ready.extend(scan.end_damage(disk));
                     scan.offset = next;
                     let before = scan.before.take();
-                    if kind == RecordKind::Note {
-                        if let (Some(notes), Some((block, location))) = (&mut self.notes, before)
+                    if kind == RecordKind::Redo {
+                        if let (Some(redo_records), Some((block, location))) =
+                            (&mut self.redo_records, before)
                             && block == hash
                         {
-                            notes.push_back(Noted { block, location, note });
+                            redo_records.push_back(StoredRedo { block, location, redo });
                         }
                         continue;
                     }
@@ -382,11 +398,11 @@ impl SegmentScan {
         if let Err(reason) = header.check_payload(payload) {
             return Ok(Err(reason));
         }
-        let note = match header.kind {
+        let redo = match header.kind {
             RecordKind::Block => Bytes::new(),
-            RecordKind::Note => Bytes::copy_from_slice(payload),
+            RecordKind::Redo => Bytes::copy_from_slice(payload),
         };
-        Ok(Ok(ValidRecord { header, note, next: aligned(self.offset + (HEADER + size) as u64) }))
+        Ok(Ok(ValidRecord { header, redo, next: aligned(self.offset + (HEADER + size) as u64) }))
     }
 
     fn end_damage(&mut self, disk: DiskId) -> Option<ScanItem> {

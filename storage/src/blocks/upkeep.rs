@@ -9,7 +9,7 @@ use super::error::BlockError;
 use super::format::{BLOCKS, HEADER, plain_path};
 use super::index::{DiskId, Location};
 use super::usage::SegmentUsage;
-use super::{BlockStore, Notes, Purpose, Scan, ScanDepth};
+use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use std::collections::BTreeMap;
@@ -76,20 +76,20 @@ impl BlockStore {
         hash: Hash,
         envelope: Bytes,
     ) -> Result<Location, BlockError> {
-        self.put_noted(purpose, hash, envelope, Bytes::new()).await
+        self.put_verified_with_redo(purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_verified`], with a note unless that is empty.
-    pub(super) async fn put_noted(
+    /// As [`BlockStore::put_verified`], with a redo record unless that is empty.
+    pub(super) async fn put_verified_with_redo(
         &self,
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
         let mut last = None;
         for volume in self.writable(&hash).await? {
-            match self.put_on(&volume, purpose, hash, envelope.clone(), note.clone()).await {
+            match self.put_on(&volume, purpose, hash, envelope.clone(), redo.clone()).await {
                 Err(error) if error.is_of_the_disk() => last = Some(error),
                 other => return other,
             }
@@ -135,10 +135,10 @@ impl BlockStore {
         self.blocking(move || Ok(volume.end())).await
     }
 
-    /// The notes of a disk from a place on that [`BlockStore::end`] gave, or a block's location.
-    pub fn notes_from(&self, from: &Location) -> Result<Notes, BlockError> {
+    /// The redo records of a disk from a place on that [`BlockStore::end`] gave, or a block's location.
+    pub fn redo_records_from(&self, from: &Location) -> Result<RedoRecords, BlockError> {
         let volume = self.volume(from)?;
-        Notes::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
+        RedoRecords::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
     }
 
     /// Leaves the disks as they should lie there while the node does not run. Nothing may be put any more. Blocks its thread.

@@ -95,7 +95,7 @@ impl Volume {
                 .and_then(|()| clear_tmp(&*disk))
                 .and_then(|()| packer.resume(&*disk, fsync));
             if let Err(error) = ready {
-                note(&name, &mut monitor, Event::WriteFailed(&error));
+                record_event(&name, &mut monitor, Event::WriteFailed(&error));
             }
         }
         let mut usage = Usage::default();
@@ -103,7 +103,7 @@ impl Volume {
             let len = disk.open(&segment_path(segment), Access::Read).and_then(|file| file.len());
             match len {
                 Ok(len) => usage.set_file_bytes(segment, len),
-                Err(error) => note(&name, &mut monitor, Event::ReadFailed(&error)),
+                Err(error) => record_event(&name, &mut monitor, Event::ReadFailed(&error)),
             }
         }
         let total = disk.space().map_or(0, |space| space.total);
@@ -149,7 +149,11 @@ impl Volume {
             Err(error) => {
                 let reason = format!("its directories cannot be listed: {error}");
                 let missing = error.kind() == io::ErrorKind::NotFound;
-                note(name, monitor, if missing { Event::Gone(reason) } else { Event::Unusable(reason) });
+                record_event(
+                    name,
+                    monitor,
+                    if missing { Event::Gone(reason) } else { Event::Unusable(reason) },
+                );
                 Vec::new()
             }
         }
@@ -217,7 +221,7 @@ impl Volume {
 
     /// Takes an event in and reports a change of state, once.
     pub(super) fn event(&self, event: Event<'_>) {
-        note(&self.name, &mut self.monitor.lock(), event);
+        record_event(&self.name, &mut self.monitor.lock(), event);
     }
 
     /// Space left for blocks: what the file system has above the reserve, and the capacity allows.
@@ -541,7 +545,7 @@ impl Volume {
 }
 
 /// Applies an event and logs a change of state: the one place where a disk's trouble is reported.
-fn note(name: &str, monitor: &mut Monitor, event: Event<'_>) {
+fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
         Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
         Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),

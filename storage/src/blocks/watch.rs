@@ -11,7 +11,7 @@ use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
 use super::marker::{self, MarkerFault};
 use super::volume::Volume;
-use super::{Absent, BlockStore, Inner, Noted, Notes, new_disk_id};
+use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
 use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -32,9 +32,9 @@ impl Returned {
         self.0.id
     }
 
-    /// Its notes from a place on. Blocks its thread.
-    pub fn notes_from(&self, from: &Location) -> io::Result<Vec<Noted>> {
-        Notes::new(&self.0, from.place)?.collect()
+    /// Reads the disk's redo records, starting at `from`. Blocks its thread.
+    pub fn redo_records_from(&self, from: &Location) -> io::Result<Vec<StoredRedo>> {
+        RedoRecords::new(&self.0, from.place)?.collect()
     }
 }
 

@@ -25,7 +25,7 @@ pub struct Job {
     pub(super) refuse_deleted: bool,
     pub(super) epoch: Option<u64>,
     /// What it writes is durable already.
-    pub(super) noted: bool,
+    pub(super) has_redo: bool,
     /// When a client asked for it, by the cluster's time.
     pub(super) asked_ms: Option<u64>,
 }
@@ -85,7 +85,7 @@ impl Job {
             step: None,
             refuse_deleted: false,
             epoch: None,
-            noted: false,
+            has_redo: false,
             asked_ms: None,
         }
     }
@@ -118,10 +118,10 @@ impl Job {
         Self { asked_ms: ms, ..self }
     }
 
-    /// The engine need not sync for it: what it writes stands in a note beside a block, which is durable (`notes.rs`).
+    /// Skips the sync of the engine, because the rows are already durable in a redo record next to a block (`write_ahead.rs`).
     #[must_use]
-    pub fn noted(self) -> Self {
-        Self { noted: true, ..self }
+    pub fn without_sync(self) -> Self {
+        Self { has_redo: true, ..self }
     }
 
     /// Entries of the node's own keyspaces: layout, block index, finished queue entries.

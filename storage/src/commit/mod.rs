@@ -6,7 +6,7 @@
 //! and an fsync is shared by all who wait for it.
 //!
 //! Guarantees:
-//! - an answer is given only when the job's writes are durable, here or in a note beside a block (with `fsync` off: handed to
+//! - an answer is given only when the job's writes are durable, here or in a redo record next to a block (with `fsync` off: handed to
 //!   the system);
 //! - a job is applied entirely or not at all, also if its caller went away;
 //! - a job that fails on its own account does not touch the others of its batch;

@@ -121,9 +121,9 @@ impl Owner {
             let fsync = self.config.fsync;
             let work = move || {
                 // First those that need no sync: they shall not wait for one.
-                let (noted, others): (Vec<_>, Vec<_>) =
-                    group.into_iter().partition(|waiting| waiting.job.noted);
-                writer.write(noted);
+                let (has_redo, others): (Vec<_>, Vec<_>) =
+                    group.into_iter().partition(|waiting| waiting.job.has_redo);
+                writer.write(has_redo);
                 Writer { fsync, ..writer }.write(others);
             };
             if self.env.run_blocking(work).await.is_err() {

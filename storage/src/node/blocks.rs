@@ -3,7 +3,7 @@
 use super::rows::Rows;
 use crate::blocks::{BlockStore, Location};
 use crate::meta::{Batch, Space};
-use crate::notes::Notes;
+use crate::write_ahead::Checkpoints;
 use hayloft_common::hash::Hash;
 use hayloft_proto::error::RpcError;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ pub struct Blocks {
     pub store: BlockStore,
     /// Keep the bytes of a block from being deleted between their being put and their index entry being committed.
     pub locks: BlockLocks,
-    pub notes: Notes,
+    pub checkpoints: Checkpoints,
 }
 
 /// A lock for each of many groups of blocks: shared by those who put, exclusive for who deletes.
@@ -42,7 +42,7 @@ impl BlockLocks {
 
 impl Blocks {
     pub fn new(rows: Arc<Rows>, store: BlockStore) -> Self {
-        Self { rows, store, locks: BlockLocks::default(), notes: Notes::default() }
+        Self { rows, store, locks: BlockLocks::default(), checkpoints: Checkpoints::default() }
     }
 
     /// Where a block lies on this node's disks.

@@ -22,9 +22,9 @@ pub struct Control {
     pub cluster: Arc<Cluster>,
     pub membership: Arc<Membership>,
     pub layout_store: Arc<LayoutStore>,
-    /// Where notes begin on disks that were not there at the start. Until they are read this node may lack what it acknowledged
-    /// last, and is a member of nothing: `workers/disks/missing_disk.rs`.
-    pub late_notes: ArcSwapOption<Vec<Location>>,
+    /// The checkpoints of disks that were missing at startup. Until their redo records are replayed, this node may lack its latest
+    /// acknowledged writes and serves no partition: `workers/disks/missing_disk.rs`.
+    pub pending_replay: ArcSwapOption<Vec<Location>>,
     pub sabotage: Sabotage,
 }
 
@@ -43,8 +43,8 @@ pub struct Sabotage {
     pub ignore_locks: bool,
     /// Don't tell what was written along with a row.
     pub ignore_changes: bool,
-    /// Pass over the notes beside blocks when the node starts.
-    pub forget_notes: bool,
+    /// Skip the replay of redo records at startup.
+    pub skip_replay: bool,
     /// Answer with a row and whatever detail lies beside it.
     pub trust_details: bool,
 }
@@ -76,7 +76,7 @@ impl Control {
             "this node does not hold that partition"
         } else if self.layout_store.state(partition) != PartitionState::Member {
             "this node is resynchronizing that partition"
-        } else if self.late_notes.load().is_some() {
+        } else if self.pending_replay.load().is_some() {
             "this node is waiting for a missing disk that holds its latest acknowledged writes"
         } else if self.membership.newer_incarnation().is_some() {
             "this node's metadata is older than the state that other nodes know"
@@ -91,7 +91,7 @@ impl Control {
     pub fn is_member(&self, partition: Partition) -> bool {
         self.cluster.layout().holds(self.id, partition)
             && self.layout_store.state(partition) == PartitionState::Member
-            && self.late_notes.load().is_none()
+            && self.pending_replay.load().is_none()
             && self.membership.newer_incarnation().is_none()
     }
 
@@ -104,6 +104,6 @@ impl Control {
 
     /// The newest version of the layout of which this node has everything; 0 if of none, or if it can't tell now.
     pub fn synced(&self) -> u64 {
-        if self.late_notes.load().is_some() { 0 } else { self.layout_store.synced() }
+        if self.pending_replay.load().is_some() { 0 } else { self.layout_store.synced() }
     }
 }

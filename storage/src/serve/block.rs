@@ -1,6 +1,6 @@
 //! Blocks: a put writes the bytes, then commits reference and index entry together; a get checks what it reads.
 //!
-//! Packed blocks take a note of the rows along, so that one sync does for both (`notes.rs`).
+//! A packed block is written with a redo record of its rows, so that one sync makes both durable (`write_ahead.rs`).
 //!
 //! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
@@ -11,8 +11,8 @@ use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
-use crate::notes::Note;
 use crate::workers::repair::read_ahead;
+use crate::write_ahead::RedoRecord;
 use bytes::Bytes;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
@@ -92,9 +92,9 @@ impl Service {
         object: Option<WriteRows>,
         envelope: Bytes,
     ) -> Result<Vec<RowOutcome>, RpcError> {
-        let mut taking = self.node.blocks.notes.begin();
+        let mut guard = self.node.blocks.checkpoints.begin();
         let _shared = self.node.blocks.locks.of(&block).read().await;
-        let takes_note = self.node.blocks.store.syncs()
+        let writes_redo = self.node.blocks.store.syncs()
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
         let mut write = object.unwrap_or(WriteRows { mode: WriteMode::Merge, rows: Vec::with_capacity(1) });
         let rows = write.rows.len();
@@ -112,20 +112,20 @@ impl Service {
             _ => {
                 let stray = put.insert(self.background.block_work.watch_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
-                let note = Note { epoch, write };
-                let encoded = if takes_note { codec::encode(&note).into() } else { Bytes::new() };
-                let written = self.node.blocks.store.put_with_note(purpose, block, envelope, encoded).await;
+                let redo = RedoRecord { epoch, write };
+                let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
+                let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
                 stray.lies_at(location);
                 replaced = before.filter(|before| !before.same_place(&location));
-                let job = Job::block(note.write, index_entry(block, &location));
-                if takes_note { taking.job(&location, job) } else { job }
+                let job = Job::block(redo.write, index_entry(block, &location));
+                if writes_redo { guard.job(&location, job) } else { job }
             }
         };
         let mut done = self.node.rows.submit_at(epoch, job).await?;
         refuse_deleted(&done.refused)?;
         if done.is_written() {
-            taking.committed();
+            guard.committed();
             if let Some(stray) = put {
                 stray.committed();
             }

@@ -196,7 +196,7 @@ async fn compact_batch(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
     }
-    // The entries that lead away from the file must outlive it, and so must the rows that stand in its notes.
+    // The entries that lead away from the file must outlive it, and so must the rows in its redo records.
     let engine = node.rows.engine.clone();
     reading(node, move |_| Ok(engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;

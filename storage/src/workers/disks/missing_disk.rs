@@ -12,84 +12,86 @@ use super::checkpoint;
 use crate::blocks::{DiskId, Returned};
 use crate::commit::CommitError;
 use crate::node::Node;
-use crate::notes;
 use crate::workers::layout::layout_sync;
 use crate::workers::repair::pull;
 use crate::workers::{Background, WorkerError};
+use crate::write_ahead;
 use hayloft_common::layout::ActiveLayout;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a disk may take to come.
+/// How long to wait for a missing disk.
 const DISK_TIMEOUT: Duration = Duration::from_mins(5);
 /// The time between checks of whether others could fill this node again.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Nothing that this node holds is trusted any more; it takes a new incarnation.
+/// Marks all of this node's partitions as lost, and starts a new incarnation.
 pub(crate) async fn trust_nothing(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
     node.control.layout_store.outlive(incarnation).await?;
     node.rows.begin_k2v_log().await?;
     node.control.membership.renew(incarnation);
-    forget_notes(node).await
+    stop_waiting(node).await
 }
 
-/// Ends the wait: what this node holds is all it had, or lost, or an operator takes it for all there is.
-pub(crate) async fn forget_notes(node: &Arc<Node>) -> Result<(), WorkerError> {
-    let Some(late) = node.control.late_notes.load_full() else { return Ok(()) };
-    forget(node, late.iter().map(|mark| mark.disk).collect()).await?;
-    node.control.late_notes.store(None);
+/// Stops waiting for missing disks, because their records were replayed, the metadata is distrusted, or an operator accepted it.
+pub(crate) async fn stop_waiting(node: &Arc<Node>) -> Result<(), WorkerError> {
+    let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
+    forget(node, late.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
+    node.control.pending_replay.store(None);
     Ok(())
 }
 
 async fn forget(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError> {
-    Ok(node.rows.blocking(move |rows| Ok(notes::forget(&*rows.engine, disks)?)).await?)
+    Ok(node.rows.blocking(move |rows| Ok(write_ahead::delete_checkpoints(&*rows.engine, disks)?)).await?)
 }
 
-/// Does again what notes say on disks that are there again but not in use yet. With the last of them the wait is over.
+/// Replays the redo records of disks that are back but not in use yet. The wait ends with the last missing disk.
 pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> Result<(), WorkerError> {
     let node = &background.node;
     for disk in returned {
-        let Some(late) = node.control.late_notes.load_full() else { return Ok(()) };
-        let Some(mark) = late.iter().find(|mark| mark.disk == disk.id()).copied() else { continue };
+        let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
+        let Some(checkpoint) = late.iter().find(|checkpoint| checkpoint.disk == disk.id()).copied() else {
+            continue;
+        };
         let from = disk.clone();
-        let found = node.env.run_blocking(move || from.notes_from(&mark)).await;
+        let found = node.env.run_blocking(move || from.redo_records_from(&checkpoint)).await;
         let found = match found.map_err(|_| CommitError::Stopped)? {
             Ok(found) => found,
             Err(error) => {
-                tracing::error!(disk = %mark.disk, %error, "cannot read the write-ahead records of a disk that is back");
+                tracing::error!(disk = %checkpoint.disk, %error, "cannot read the write-ahead records of a disk that is back");
                 continue;
             }
         };
         let epoch = node.control.cluster.layout().epoch;
-        if notes::are_outdated(&found, epoch) {
+        if write_ahead::are_outdated(&found, epoch) {
             return give_up(node, "the layout changed before the missing disk was back").await;
         }
-        checkpoint::carry_out_all(node, found).await?;
+        checkpoint::replay_all(node, found).await?;
         if node.control.cluster.layout().epoch != epoch {
             return Err(CommitError::StaleEpoch.into());
         }
-        let others: Vec<_> = late.iter().filter(|other| other.disk != mark.disk).copied().collect();
+        let others: Vec<_> = late.iter().filter(|other| other.disk != checkpoint.disk).copied().collect();
         if others.is_empty() {
-            forget_notes(node).await?;
+            stop_waiting(node).await?;
             tracing::info!(
                 "the missing disk is back and its write-ahead records were replayed; this node serves its partitions again"
             );
             background.workers.wake(layout_sync::NAME);
         } else {
-            forget(node, vec![mark.disk]).await?;
-            node.control.late_notes.store(Some(Arc::new(others)));
+            forget(node, vec![checkpoint.disk]).await?;
+            node.control.pending_replay.store(Some(Arc::new(others)));
         }
     }
     Ok(())
 }
 
-/// Gives up the wait if others can fill this node again. Returns how long to wait, if that goes on.
+/// Abandons the missing disks after the timeout, if other nodes can refill this one. Returns the delay until the next check, if any.
 pub(crate) async fn look(
     background: &Background,
     layout: &ActiveLayout,
 ) -> Result<Option<Duration>, WorkerError> {
     let node = &background.node;
-    if node.control.late_notes.load().is_none() {
+    if node.control.pending_replay.load().is_none() {
         return Ok(None);
     }
     if node.env.now().saturating_sub(node.started) < DISK_TIMEOUT {

@@ -121,7 +121,7 @@ impl Worker for LayoutSync {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let layout = node.control.cluster.layout();
-        if node.control.late_notes.load().is_some() {
+        if node.control.pending_replay.load().is_some() {
             node.control.membership.set_progress(0, layout.current.partitions_of(node.id).len() as u32, 0);
             return Ok(Next::After(POLL_INTERVAL));
         }

@@ -27,7 +27,7 @@ pub async fn start(background: &Arc<Background>, repair: Repair) -> Result<(), W
         Repair::TrustLost => {
             let lost = background.node.control.layout_store.lost();
             tracing::warn!(partitions = lost.len(), "an operator accepted this node's metadata as complete");
-            missing_disk::forget_notes(&background.node).await?;
+            missing_disk::stop_waiting(&background.node).await?;
             for partition in lost {
                 background.node.control.layout_store.refilled(partition).await?;
             }

@@ -77,7 +77,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
     done
 }
 
-/// Some are larger than what is packed without a note.
+/// Some are larger than what is packed without a redo record.
 fn len_of(n: u64) -> usize {
     if n.is_multiple_of(3) { 2000 } else { 200 }
 }
@@ -104,17 +104,17 @@ fn an_object_of_one_block_costs_one_sync() {
     });
 }
 
-/// What the notes are there for: without them, things are lost.
+/// Shows that the redo records are needed: without their replay, rows are lost.
 #[test]
 fn the_engine_alone_would_lose_some() {
     // What a node does by itself after its start syncs too, and may come behind the last put.
-    assert!((0..20).any(|_| loses_the_last_put_without_notes()));
+    assert!((0..20).any(|_| loses_the_last_put_without_replay()));
 }
 
-fn loses_the_last_put_without_notes() -> bool {
+fn loses_the_last_put_without_replay() -> bool {
     let disk = MemoryDisk::new("a");
     let mut machine = machine(std::slice::from_ref(&disk));
-    machine.sabotage.forget_notes = true;
+    machine.sabotage.skip_replay = true;
     run(async {
         let running = start_all(std::slice::from_ref(&machine)).await;
         for n in 0..10 {
@@ -147,7 +147,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
             let mut hashes = Vec::new();
             for n in 0..30 {
                 if n == seed {
-                    checkpoint::move_marks(&node, false).await.unwrap();
+                    checkpoint::advance(&node, false).await.unwrap();
                 }
                 hashes.push(put(&node, n, 5, len_of(n)).await.0);
                 if n == 20 {
@@ -158,7 +158,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
             hashes
         });
         crash();
-        // The second time the notes are out of date, or just as good.
+        // The second time the redo records are out of date, or just as good.
         for _ in 0..2 {
             run(async {
                 let running = machine.start().await;
