@@ -130,7 +130,7 @@ impl Checkpoints {
         }
     }
 
-    /// Waits for all puts that have started so far. Returns false if some are still running after the timeout `timeout`.
+    /// Waits for all puts that have started so far. Returns false if some are still running after `timeout`.
     pub(crate) async fn wait_for_puts(&self, env: &Env, timeout: Duration) -> bool {
         let Round { held, mut ended } = std::mem::take(&mut *self.round.lock());
         drop(held);
@@ -297,7 +297,7 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
     Ok(intact)
 }
 
-/// Whether the records of a late disk can no longer be replayed, because the engine only takes writes of the current layout epoch.
+/// Whether the records of a disk that was missing can no longer be replayed, because the engine only takes writes of the current layout epoch.
 ///
 /// Records that are read at the first startup after they were written need no such check. Adopting a layout syncs the engine, so writes of
 /// earlier epochs are either durable there or were refused.
