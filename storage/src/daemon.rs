@@ -474,7 +474,7 @@ pub async fn run(
 
 /// The time between checks of the metadata engine.
 const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A write that takes longer than this never ends: no disk needs so long to wake up.
+/// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
 const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Ready when the metadata engine has failed and a new process could open it: only that takes writes again. While its file

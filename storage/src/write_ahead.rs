@@ -276,7 +276,7 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
     let (mut intact, mut corrupt) = (Vec::new(), Batch::new());
     engine.scan(Space::Node, &KeyRange::prefix(CHECKPOINT_PREFIX), Direction::Forward, &mut |key, value| {
         match Location::decode(value) {
-            Ok(checkpoint) if checkpoint_key(checkpoint.disk) == key => intact.push(checkpoint),
+            Ok(checkpoint) if key[..] == checkpoint_key(checkpoint.disk)[..] => intact.push(checkpoint),
             _ => {
                 let disk = key.get(CHECKPOINT_PREFIX.len()..).unwrap_or_default();
                 tracing::error!(
@@ -297,7 +297,7 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
     Ok(intact)
 }
 
-/// Whether the records of a disk that was missing can no longer be replayed, because the engine only takes writes of the current layout epoch.
+/// Whether the records of a disk that was missing can no longer be replayed, because they belong to an earlier layout epoch.
 ///
 /// Records that are read at the first startup after they were written need no such check. Adopting a layout syncs the engine, so writes of
 /// earlier epochs are either durable there or were refused.

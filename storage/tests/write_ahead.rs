@@ -1,6 +1,7 @@
 //! What is stored with a block needs one sync, and no crash takes it.
 use crate::blocks_support::block;
 use crate::blocks_support::cluster::*;
+use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
@@ -232,7 +233,7 @@ fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
         disk.plug_in();
         let checkpoints = |engine: &dyn Engine| {
             let mut found = Vec::new();
-            let mut visit = |key: &[u8], value: &[u8]| {
+            let mut visit = |key: &Bytes, value: &Bytes| {
                 found.push((key.to_vec(), value.to_vec()));
                 Step::Next
             };

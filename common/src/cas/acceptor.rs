@@ -58,7 +58,7 @@ pub struct Acceptor {
     /// Promises that their proposers may still release, in ascending order and all above `pinned`.
     open: Vec<Stamp>,
     lineage: Lineage,
-    #[serde(default, skip_serializing_if = "Along::is_empty")]
+    #[serde(default, skip_serializing_if = "CompanionKeys::is_empty")]
     companion_keys: CompanionKeys,
 }
 

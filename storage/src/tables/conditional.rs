@@ -72,7 +72,7 @@ impl Tables {
             save(overlay, key, &acceptor);
         }
         let mut companion_rows = Vec::new();
-        for sort_key in acceptor.companion_rows(held.row_stamp.stamp()) {
+        for sort_key in acceptor.companion_keys(held.row_stamp.stamp()) {
             let key = self.key(&ask.row.partition_key, sort_key);
             let row = stored::load::<ObjectRow>(&*overlay, key.as_bytes())?;
             companion_rows

@@ -3,13 +3,13 @@
 //! That thread is kept for flushes: it puts each request to compact back into the queue, and takes it again at once while all others are
 //! busy. During the compaction of a whole keyspace that costs a core for minutes. fjall 3.1.13 has no setting against it but a single thread,
 //! with which writes would stand still meanwhile. The only code of ours that the loop reaches is the logger, for a line at the level `trace`
-//! in each turn, under no lock. So there it rests. The test fails if a later fjall spins without that line.
+//! in each turn, under no lock. It is therefore throttled there. The test fails if a later fjall spins without that line.
 
 use hayloft_common::telemetry::libraries;
 use std::cell::Cell;
 use std::time::Duration;
 
-/// A thread rests after so many lines, so long. A flush behind the longest queue waits for three rests.
+/// The throttle: after this many log lines, a thread pauses for this long. A flush behind the longest queue waits for three pauses.
 const THROTTLE: (u32, Duration) = (32, Duration::from_millis(4));
 
 thread_local!(static LINES: Cell<u32> = const { Cell::new(0) });

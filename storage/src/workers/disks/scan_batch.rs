@@ -7,10 +7,10 @@ use crate::meta::{MetaError, Space};
 use crate::node::Node;
 use hayloft_common::hash::Hash;
 
-/// Blocks of one batch at most.
+/// The maximum number of live blocks in a batch.
 const MAX_BLOCKS: usize = 1024;
 
-/// What was found in a batch.
+/// The records in one contiguous part of a segment.
 #[derive(Default)]
 pub(crate) struct ScanBatch {
     /// The records that the index names.

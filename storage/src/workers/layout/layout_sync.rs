@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 /// Partitions whose blocks are looked for in one step.
 const BLOCK_PARTITIONS: usize = 4;
-/// Before blocks that were missing are looked for again: the first is for few, the last for many.
+/// The delay before missing blocks are checked again: the lower bound applies to few blocks, the upper to many.
 const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// Resync has this long to try before all holders are asked whether a block is lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);

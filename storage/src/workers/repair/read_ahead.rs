@@ -26,22 +26,22 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Blocks that have to be lacking.
+/// The minimum number of missing blocks for which read-ahead is used.
 const MANY: usize = 256;
-/// Bytes read for one question.
+/// The bytes read per request.
 const BATCH_BYTES: u64 = 32 << 20;
 /// The bytes read per request while clients use the node.
 const BATCH_BYTES_IN_USE: u64 = 4 << 20;
 /// While clients use the node, they get the disk half of the time.
 const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
-/// What a hard disk reads in the time that it needs to seek a block and read it.
+/// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
 const BLOCK_WORTH: u64 = 3 << 20;
-/// What may be read of a disk in vain.
+/// The bytes that may be read from a disk without finding a missing block.
 const CREDIT: u64 = MANY as u64 * BLOCK_WORTH;
-/// Who takes longer for a batch is not waited for again.
+/// A source that takes longer for a batch is abandoned.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The answer to [`ReadAhead`]. Clients have the disk half of the time: blocks that are at risk don't wait for this.
+/// Handles [`ReadAhead`], throttled while clients are active. Blocks at risk are fetched without read-ahead, so they are not delayed.
 pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
     let is_throttled = node.asked_by_client.is_recent(began);
@@ -104,7 +104,7 @@ impl Source {
         self.next.is_none()
     }
 
-    /// Has the next batch read: what is to be fetched of it.
+    /// Asks the source to read its next batch, and returns the blocks to fetch from it.
     pub(crate) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
         let Some(from) = self.next.take() else { return Vec::new() };
         self.read(node, from).await.unwrap_or_else(|error| {

@@ -27,7 +27,7 @@ use std::time::Duration;
 /// Questions under way at once.
 const AT_ONCE: usize = 64;
 const MISSING_BLOCK: &str = "missing block";
-/// Looks at two replicas before they count as different, and the pause between.
+/// How often two replicas are compared before they count as different, and the pause between comparisons.
 const COMPARE_ATTEMPTS: usize = 6;
 const PAUSE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(20);
