@@ -74,7 +74,7 @@ fn next_batch(node: &Node, from: DiskPosition, bytes: u64) -> Result<ReadAheadRe
 }
 
 /// Another node whose disks are being gone through.
-pub(crate) struct Source {
+pub(super) struct Source {
     node: NodeId,
     /// `None`: it is over.
     next: Option<DiskPosition>,
@@ -88,7 +88,7 @@ fn asked_for(node: &Node, block: &Hash) -> Option<NodeId> {
 
 impl Source {
     /// The nodes that would be asked for what these tasks fetch, if that is much.
-    pub(crate) fn of(node: &Node, tasks: &[Task]) -> Vec<Self> {
+    pub(super) fn of(node: &Node, tasks: &[Task]) -> Vec<Self> {
         let fetches = || tasks.iter().filter(|task| matches!(task.action, Action::Fetch(_)));
         if fetches().count() < MANY {
             return Vec::new();
@@ -100,12 +100,12 @@ impl Source {
             .collect()
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self) -> bool {
         self.next.is_none()
     }
 
     /// Asks the source to read its next batch, and returns the blocks to fetch from it.
-    pub(crate) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
+    pub(super) async fn read_on(&mut self, node: &Arc<Node>) -> Vec<Task> {
         let Some(from) = self.next.take() else { return Vec::new() };
         self.read(node, from).await.unwrap_or_else(|error| {
             tracing::info!(from = %self.node.short(), %error, "read-ahead failed; fetching blocks without it");
