@@ -19,10 +19,10 @@
 //!
 //! For objects, the gateway runs this loop in `gateway/src/rows/conditional.rs`.
 
-mod along;
+mod companions;
 mod put;
 
-pub use along::Along;
+pub use companions::CompanionRows;
 pub use put::{Put, put};
 
 use crate::body::Body;
@@ -34,8 +34,8 @@ use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsRe
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use hayloft_common::cas::{
-    self, Accept, Answer, Condition, End, Governed, Mark, Next, Prepared, Proposer, Sets, Stamped as _, Try,
-    Wanted,
+    self, Accept, Answer, CasRow, Condition, End, IdempotencyToken, Next, Prepared, Proposer, Sets,
+    Stamped as _, Try, Wanted,
 };
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
@@ -53,7 +53,7 @@ const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// An operation failed without reaching a decision.
 #[derive(Debug, thiserror::Error)]
-#[error("{why}{}", if *maybe_written { " (it may have been carried out)" } else { "" })]
+#[error("{why}{}", if *maybe_written { " (the write may have taken effect)" } else { "" })]
 pub struct CasError {
     pub why: Why,
     /// If true, some node may hold the row, so the write may have taken effect or may do so later. If false, it never will.
@@ -65,7 +65,7 @@ pub struct CasError {
 pub enum Why {
     #[error(transparent)]
     Nodes(#[from] FanoutError),
-    #[error("too many write the same row at once; try again")]
+    #[error("write conflict: too many concurrent writes to the same row; try again")]
     Contended,
     #[error("the row cannot be written conditionally: {0}")]
     Row(String),
@@ -73,7 +73,7 @@ pub enum Why {
 
 /// The result of one step of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum StepOutcome {
     /// The caller must evaluate the condition on [`Operation::row`].
     Row,
     /// The operation has ended.
@@ -95,7 +95,7 @@ impl Tried {
     /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<Try>, rows: &[RowBytes]) -> Option<Self> {
-        let taken = |(row, tried): (&RowBytes, &Try)| cas::governs(row.table) && !tried.is_nowhere();
+        let taken = |(row, tried): (&RowBytes, &Try)| cas::supports_cas(row.table) && !tried.is_nowhere();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(taken).then(|| Self { stamp, companions: companions(), what })
     }
@@ -114,13 +114,13 @@ pub struct Operation {
     clock: HybridClock,
     read: ReadRow,
     wanted: Wanted,
-    proposer: Proposer<Governed>,
+    proposer: Proposer<CasRow>,
     /// The layout epoch of the current attempt.
     epoch: u64,
     nodes: Vec<NodeId>,
     prepared_at: Duration,
     prepared_ms: u64,
-    along: Along,
+    companion_rows: CompanionRows,
     pauses: u32,
     /// The attempts in this step that ended in a layout change or without a quorum.
     rounds: usize,
@@ -145,7 +145,9 @@ impl Operation {
             clock: clock.clone(),
             read,
             wanted,
-            along: Along::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone()))),
+            companion_rows: CompanionRows::new(
+                tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())),
+            ),
             proposer: Proposer::new(tried.and_then(|tried| tried.what.into_iter().next())),
             epoch: 0,
             nodes: Vec::new(),
@@ -158,7 +160,7 @@ impl Operation {
     }
 
     /// The row as a quorum holds it, tombstones included. Valid once a prepare phase has completed.
-    pub fn row(&self) -> Option<&Governed> {
+    pub fn row(&self) -> Option<&CasRow> {
         self.proposer.row()
     }
 
@@ -167,9 +169,9 @@ impl Operation {
         self.proposer.ballot()
     }
 
-    /// See [`Proposer::standing`].
-    pub fn standing(&self) -> Stamp {
-        self.proposer.standing()
+    /// See [`Proposer::row_stamp`].
+    pub fn row_stamp(&self) -> Stamp {
+        self.proposer.row_stamp()
     }
 
     /// Requires the new row's stamp to exceed `floor`. Call this before [`Operation::prepare`].
@@ -179,8 +181,8 @@ impl Operation {
 
     /// Sets the idempotency token. If a request with this token has already taken effect, the operation reports that success instead of
     /// applying the write again. Call this before [`Operation::prepare`].
-    pub fn mark(&mut self, mark: Mark) {
-        self.proposer.mark(mark);
+    pub fn set_token(&mut self, token: IdempotencyToken) {
+        self.proposer.set_token(token);
     }
 
     /// See [`Proposer::may_repeat`].
@@ -191,7 +193,7 @@ impl Operation {
     /// Sets the compensating rows to write if the condition fails after an attempt was sent, because a node may have stored that
     /// attempt's companion rows. They must be in the same partition, and replace those of any previous call.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.along.withdraw(rows);
+        self.companion_rows.withdraw(rows);
     }
 
     /// Whether some node may hold the row of an earlier attempt. That node may have started to garbage collect the attempt's version, so
@@ -201,7 +203,7 @@ impl Operation {
     }
 
     /// Runs the prepare phase, which reads the current row. One round trip.
-    pub async fn prepare(&mut self) -> Result<Found, CasError> {
+    pub async fn prepare(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         self.drive(Next::Again).await
     }
@@ -209,14 +211,14 @@ impl Operation {
     /// Commits `rows` in one transaction, after the caller has found that the condition holds. One round trip.
     ///
     /// The first row is the target and must be stamped with [`Operation::stamp`]. The others are companion rows in the same partition,
-    /// which replicas merge. Returns [`Found::Row`] if another write intervened.
-    pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, CasError> {
+    /// which replicas merge. Returns [`StepOutcome::Row`] if another write intervened.
+    pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, CasError> {
         self.begin();
-        let first = rows.first().map(|row| Governed::decode(row.table, &row.bytes));
+        let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
             Some(Ok(Some(row))) if row.stamp() == self.stamp() => {}
             Some(Err(error)) => return Err(self.failed(Why::Row(error.to_string()))),
-            _ => return Err(self.failed(Why::Row("it is not the row of this try".into()))),
+            _ => return Err(self.failed(Why::Row("the row does not belong to this attempt".into()))),
         }
         if self.is_stale() {
             self.proposer.restart();
@@ -225,7 +227,7 @@ impl Operation {
         let next = self.proposer.judged(Condition::Holds);
         let next = match next {
             Next::Accept(_) => {
-                let rows = self.along.write(self.stamp(), rows);
+                let rows = self.companion_rows.write(self.stamp(), rows);
                 self.accept(rows).await?
             }
             other => other,
@@ -234,8 +236,8 @@ impl Operation {
     }
 
     /// Makes a failed condition final. This takes no message if the row is settled on a quorum, and otherwise one round trip to rewrite
-    /// it. Returns [`Found::Row`] if another write intervened.
-    pub async fn fail(&mut self) -> Result<Found, CasError> {
+    /// it. Returns [`StepOutcome::Row`] if another write intervened.
+    pub async fn fail(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         let next = if self.is_stale() {
             self.proposer.restart();
@@ -255,7 +257,7 @@ impl Operation {
     }
 
     /// Rewrites the current row under the ballot, whatever it holds.
-    async fn rewrite(&mut self) -> Result<Found, CasError> {
+    async fn rewrite(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
         let next = self.proposer.rewrite();
         self.drive(next).await
@@ -273,17 +275,17 @@ impl Operation {
     }
 
     /// Follows the proposer's instructions until the operation ends or the caller must evaluate the condition.
-    async fn drive(&mut self, mut next: Next) -> Result<Found, CasError> {
+    async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, CasError> {
         loop {
             next = match next {
-                Next::Judge => return Ok(Found::Row),
+                Next::Judge => return Ok(StepOutcome::Row),
                 Next::Over(end) => {
                     if matches!(end, End::Written(_)) {
                         // The unused ballots are all below the stored row, so their promises need no release.
                         self.proposer.take_unused();
                     }
                     self.release();
-                    return Ok(Found::Over(end));
+                    return Ok(StepOutcome::Over(end));
                 }
                 Next::Again => self.ask().await?,
                 Next::Restart => {
@@ -292,12 +294,12 @@ impl Operation {
                 }
                 Next::Accept(Accept::Same) if self.cluster.skips_write_back() => {
                     self.release();
-                    return Ok(Found::Over(End::Failed));
+                    return Ok(StepOutcome::Over(End::Failed));
                 }
                 Next::Accept(what) => {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
-                    let rows = self.row().map(|row| self.along.stay(row, what, stamp, was_tried));
-                    let rows = rows.ok_or_else(|| self.failed(Why::Row("there is none".into())))?;
+                    let rows = self.row().map(|row| self.companion_rows.stay(row, what, stamp, was_tried));
+                    let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
                     self.accept(rows).await?
                 }
                 // `ask` and `accept` handle both cases themselves, for as long as replies arrive.
@@ -326,38 +328,38 @@ impl Operation {
             self.nodes = nodes(&sets);
             self.prepared_at = self.cluster.env().now();
             self.prepared_ms = self.cluster.env().wall_millis();
-            let ballot = self.proposer.marked(cas::ballot(self.clock.above(self.proposer.above())));
+            let ballot = self.proposer.with_token(cas::ballot(self.clock.above(self.proposer.above())));
             self.proposer.start(ballot, sets);
             let wanted = if self.proposer.may_decline() { self.wanted.clone() } else { Wanted::Anything };
             let message = Arc::new(PrepareRow { row: self.read.clone(), ballot, wanted });
             let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
             let (mut moves, mut errors) = (Moves::default(), Vec::new());
-            let mut along: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
+            let mut companion_rows: Vec<(Stamp, Vec<RowBytes>)> = Vec::new();
             // Slow nodes get the full timeout only as long as every reply is a promise.
-            let (mut next, mut patient) = (Next::Wait, true);
+            let (mut next, mut wait_for_all) = (Next::Wait, true);
             while next == Next::Wait {
                 let Some((node, result)) =
-                    fanout::next_write(&self.cluster, &mut calls, &self.nodes, patient).await
+                    fanout::next_write(&self.cluster, &mut calls, &self.nodes, wait_for_all).await
                 else {
                     next = self.silent();
                     break;
                 };
                 let answer = result.and_then(|(reply, _)| {
-                    let row = reply.row.map(|row| Governed::decode(self.read.table, &row)).transpose();
+                    let row = reply.row.map(|row| CasRow::decode(self.read.table, &row)).transpose();
                     let row = row.map_err(|e| RpcError::internal(e.to_string()))?.flatten();
-                    along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
+                    companion_rows.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
                     Ok(Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage })
                 });
                 next = match answer {
                     Ok(answer) => {
-                        patient &= matches!(answer.reply, Prepared::Promised { .. });
+                        wait_for_all &= matches!(answer.reply, Prepared::Promised { .. });
                         self.proposer.on_prepare(node, ballot, answer)
                     }
                     Err(error) => self.note(node, error, &mut moves, &mut errors).await,
                 };
             }
             if let Some(next) = self.after(next, &moves, errors).await? {
-                self.build_on(along, next == Next::Judge).await?;
+                self.build_on(companion_rows, next == Next::Judge).await?;
                 return Ok(next);
             }
         }
@@ -367,10 +369,10 @@ impl Operation {
     /// caller could read companion rows that are older than the row itself, and decide on them.
     async fn build_on(&mut self, told: Vec<(Stamp, Vec<RowBytes>)>, is_judged: bool) -> Result<(), CasError> {
         let Some(row) = self.proposer.row().filter(|_| !self.proposer.is_settled()) else {
-            self.along.build_on_settled();
+            self.companion_rows.build_on_settled();
             return Ok(());
         };
-        let rows = self.along.build_on(row, told, self.proposer.ballot());
+        let rows = self.companion_rows.build_on(row, told, self.proposer.ballot());
         if rows.is_empty() || !is_judged {
             return Ok(());
         }
@@ -389,17 +391,17 @@ impl Operation {
         let message = Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows });
         let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
-        let (mut next, mut patient) = (Next::Wait, true);
+        let (mut next, mut wait_for_all) = (Next::Wait, true);
         while next == Next::Wait {
             let Some((node, result)) =
-                fanout::next_write(&self.cluster, &mut calls, &self.nodes, patient).await
+                fanout::next_write(&self.cluster, &mut calls, &self.nodes, wait_for_all).await
             else {
                 next = self.silent();
                 break;
             };
             next = match result {
                 Ok((reply, _)) => {
-                    patient &= reply == cas::AcceptReply::Accepted;
+                    wait_for_all &= reply == cas::AcceptReply::Accepted;
                     self.proposer.on_accept(node, ballot, reply)
                 }
                 Err(error) => self.note(node, error, &mut moves, &mut errors).await,
@@ -483,7 +485,7 @@ impl Operation {
             self.cluster.env().spawn("release of a promise", async move {
                 let told = cluster.call(node, &*release, Body::empty(), RELEASE_DEADLINE).await;
                 if let Err(error) = told {
-                    tracing::debug!(node = %node.short(), %error, "a promise could not be released");
+                    tracing::debug!(node = %node.short(), %error, "cannot release a promise");
                 }
             });
         }
@@ -510,24 +512,24 @@ fn nodes(sets: &Sets) -> Vec<NodeId> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outcome {
     pub end: End,
-    pub row: Option<Governed>,
+    pub row: Option<CasRow>,
 }
 
 /// Runs a complete conditional write. `judge` evaluates the condition on the current row, and `make` builds the new rows for a given
 /// stamp (see [`Operation::write`]).
 pub async fn compare_and_set(
     mut operation: Operation,
-    judge: impl Fn(Option<&Governed>) -> Condition,
+    judge: impl Fn(Option<&CasRow>) -> Condition,
     make: impl Fn(Stamp) -> Vec<RowBytes>,
 ) -> Result<Outcome, CasError> {
     let mut found = operation.prepare().await?;
     loop {
         found = match found {
-            Found::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
-            Found::Row if judge(operation.row()) == Condition::Holds => {
+            StepOutcome::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
+            StepOutcome::Row if judge(operation.row()) == Condition::Holds => {
                 operation.write(make(operation.stamp())).await?
             }
-            Found::Row => operation.fail().await?,
+            StepOutcome::Row => operation.fail().await?,
         };
     }
 }
@@ -538,10 +540,10 @@ pub async fn look(
     cluster: &Arc<Cluster>,
     clock: &HybridClock,
     read: ReadRow,
-) -> Result<Option<Governed>, CasError> {
+) -> Result<Option<CasRow>, CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Never, None);
     let mut found = operation.prepare().await?;
-    while found == Found::Row {
+    while found == StepOutcome::Row {
         found = operation.fail().await?;
     }
     Ok(operation.row().cloned())
@@ -551,7 +553,7 @@ pub async fn look(
 pub async fn rewrite(cluster: &Arc<Cluster>, clock: &HybridClock, read: ReadRow) -> Result<(), CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Anything, None);
     let mut found = operation.prepare().await?;
-    while found == Found::Row {
+    while found == StepOutcome::Row {
         found = operation.rewrite().await?;
     }
     Ok(())

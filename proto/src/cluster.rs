@@ -44,7 +44,7 @@ const SUSPECT_FOR: Duration = Duration::from_secs(1);
 pub(crate) const NEAR: Duration = Duration::from_millis(3);
 
 /// What a block may take longer than a small call: a seek on a busy disk, a megabyte on a line of 50 Mbit/s.
-const BULK_PATIENCE: Duration = Duration::from_millis(200);
+const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Where a newly learnt layout is kept.
 #[async_trait]
@@ -63,9 +63,9 @@ impl LayoutStore for NoLayoutStore {
     }
 }
 
-/// What speaks for asking a node; the least first.
+/// The sort key for choosing which node to ask: lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
+pub(crate) struct Preference {
     /// Not connected, or it kept a call waiting lately.
     pub(crate) down: bool,
     /// Not in this node's zone.
@@ -194,7 +194,7 @@ impl Cluster {
             return true;
         }
         if let Err(error) = self.store.keep(&layout).await {
-            tracing::error!(epoch = layout.epoch, %error, "a newer layout could not be stored and is not used");
+            tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
             return false;
         }
         let new = Arc::new(layout);
@@ -215,7 +215,7 @@ impl Cluster {
         match codec::decode::<ActiveLayout>(layout) {
             Ok(layout) => self.learn(layout).await,
             Err(error) => {
-                tracing::warn!(%error, "a peer sent a layout that can't be read");
+                tracing::warn!(%error, "cannot decode a layout sent by a peer");
                 false
             }
         }
@@ -238,7 +238,7 @@ impl Cluster {
         self.env.spawn("teach the layout", async move {
             let learn = LearnLayout { layout: (*layout).clone() };
             if let Err(error) = this.call(node, &learn, Body::empty(), TEACH_DEADLINE).await {
-                tracing::debug!(node = %node.short(), %error, "a node that is behind was not told the layout");
+                tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
             }
         });
     }
@@ -279,27 +279,27 @@ impl Cluster {
 
     /// Sorts nodes by preference: this zone's first, then by round-trip time; silent and disconnected ones last.
     pub fn order(&self, nodes: &mut [NodeId]) {
-        nodes.sort_by_cached_key(|node| (self.standing(*node), *node));
+        nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
     }
 
     /// As [`Cluster::order`], to read the block at `place`: of nodes that are about equally near always the same one
     /// comes first, and another one for other places. So all disks read, and each block is held in memory once.
     pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
-            let mut standing = self.standing(*node);
+            let mut preference = self.preference(*node);
             if *node != self.pool.local_id() {
-                standing.round_trip = standing.round_trip.max(NEAR);
+                preference.round_trip = preference.round_trip.max(NEAR);
             }
-            (standing, Hash::of(&[node.0, place.0].concat()))
+            (preference, Hash::of(&[node.0, place.0].concat()))
         });
     }
 
-    pub(crate) fn standing(&self, node: NodeId) -> Standing {
+    pub(crate) fn preference(&self, node: NodeId) -> Preference {
         let layout = self.layout.load();
         let zone_of = |node: &NodeId| layout.current.roles.get(node).map(|role| role.zone.as_str());
         let own_zone = self.zone.as_deref().or_else(|| zone_of(&self.pool.local_id()));
         let stats = self.pool.peer_stats(node);
-        Standing {
+        Preference {
             down: !stats.connected || self.is_suspect(node, &stats),
             elsewhere: own_zone.is_none() || zone_of(&node) != own_zone,
             round_trip: stats.srtt.unwrap_or(Duration::MAX),
@@ -316,7 +316,7 @@ impl Cluster {
         };
         match class {
             Class::Small => usual,
-            Class::Bulk => usual + BULK_PATIENCE,
+            Class::Bulk => usual + BULK_HEDGE_MARGIN,
         }
     }
 

@@ -4,7 +4,7 @@
 use crate::support::{MemoryNet, Plaintext, quick_limits, secret};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::cas::{Acceptor, Condition, End, Governed, Prepared, Stamped as _, Standing, Wanted};
+use hayloft_common::cas::{Acceptor, CasRow, Condition, End, Prepared, RowStamp, Stamped as _, Wanted};
 use hayloft_common::codec;
 use hayloft_common::crdt::Lww;
 use hayloft_common::env::Env;
@@ -16,7 +16,7 @@ use hayloft_common::layout::{
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::body::Body;
-use hayloft_proto::cas::{self, Found, Operation, Put, Why};
+use hayloft_proto::cas::{self, Operation, Put, StepOutcome, Why};
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex};
 /// One row, as a storage node keeps it.
 #[derive(Default)]
 struct State {
-    row: Option<Governed>,
+    row: Option<CasRow>,
     direct: bool,
     acceptor: Acceptor,
     /// Refuses everything.
@@ -46,36 +46,36 @@ struct State {
 }
 
 impl State {
-    fn standing(&self) -> Standing {
-        let nothing = Standing::Absent { floor: Stamp::ZERO };
-        self.row.as_ref().map_or(nothing, |row| Standing::Row(row.stamp()))
+    fn row_stamp(&self) -> RowStamp {
+        let nothing = RowStamp::Absent { floor: Stamp::ZERO };
+        self.row.as_ref().map_or(nothing, |row| RowStamp::Row(row.stamp()))
     }
 
-    fn store(&mut self, row: Governed) {
+    fn store(&mut self, row: CasRow) {
         (self.row, self.direct) = (Some(row), true);
     }
 
     fn prepare(&mut self, ask: &PrepareRow) -> PrepareRowReply {
         let fails = !ask.wanted.is_met(self.row.as_ref());
-        let reply = self.acceptor.prepare(ask.ballot, self.standing(), self.direct, fails);
+        let reply = self.acceptor.prepare(ask.ballot, self.row_stamp(), self.direct, fails);
         let row = self.row.as_ref().filter(|_| !matches!(reply, Prepared::Refused { .. }));
         PrepareRowReply {
             reply,
             row: row.map(|row| row.encode().into()),
             floor: Stamp::ZERO,
             lineage: self.acceptor.lineage().clone(),
-            along: Vec::new(),
+            companion_rows: Vec::new(),
         }
     }
 
     fn put(&mut self, row: &RowBytes) -> RowOutcome {
-        let row = Governed::decode(row.table, &row.bytes).unwrap().unwrap();
-        let Governed::Alias(alias) = &row else { panic!("an alias") };
+        let row = CasRow::decode(row.table, &row.bytes).unwrap().unwrap();
+        let CasRow::Alias(alias) = &row else { panic!("an alias") };
         if self.outdated.is_some_and(|prefix| alias.name.starts_with(prefix)) {
             return RowOutcome::Outdated(Stamp { micros: 1 << 40, writer: 2 });
         }
         let newer = self.acceptor.admits(row.stamp()).err();
-        let newer = newer.or(Some(self.standing().stamp()).filter(|stamp| *stamp > row.stamp()));
+        let newer = newer.or(Some(self.row_stamp().stamp()).filter(|stamp| *stamp > row.stamp()));
         if let Some(newer) = newer {
             return RowOutcome::Outdated(newer);
         }
@@ -118,9 +118,9 @@ impl Handler for Node {
                 PrepareRow::METHOD => encode(&state.prepare(&read(&call, state)?)),
                 AcceptRow::METHOD => {
                     let AcceptRow { ballot, base, lineage, rows } = read(&call, state)?;
-                    let reply = state.acceptor.accept(ballot, base, &lineage, state.standing());
+                    let reply = state.acceptor.accept(ballot, base, &lineage, state.row_stamp());
                     if reply == hayloft_common::cas::AcceptReply::Accepted {
-                        state.store(Governed::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
+                        state.store(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
                     }
                     encode(&reply)
                 }
@@ -182,11 +182,11 @@ async fn world() -> World {
     World { cluster, nodes, clock: HybridClock::new(env) }
 }
 
-fn alias(name: &str, stamp: Stamp, n: u8) -> Governed {
-    Governed::Alias(AliasRow { name: name.into(), target: Lww::new(stamp, Some(BucketId([n; 16]))) })
+fn alias(name: &str, stamp: Stamp, n: u8) -> CasRow {
+    CasRow::Alias(AliasRow { name: name.into(), target: Lww::new(stamp, Some(BucketId([n; 16]))) })
 }
 
-fn bytes(row: &Governed) -> RowBytes {
+fn bytes(row: &CasRow) -> RowBytes {
     RowBytes { table: TableId::Alias, bytes: row.encode() }
 }
 
@@ -201,7 +201,7 @@ impl World {
     }
 
     async fn create(&self, n: u8) -> cas::Outcome {
-        let judge = |row: Option<&Governed>| match row {
+        let judge = |row: Option<&CasRow>| match row {
             None => Condition::Holds,
             Some(_) => Condition::Fails,
         };
@@ -210,7 +210,7 @@ impl World {
     }
 
     /// Nodes that hold this row.
-    fn holders(&self, row: &Governed) -> Vec<usize> {
+    fn holders(&self, row: &CasRow) -> Vec<usize> {
         (1..=6).filter(|n| self.nodes[n - 1].with(|state| state.row.as_ref() == Some(row))).collect()
     }
 
@@ -275,18 +275,18 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
 async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
-    assert_eq!(operation.prepare().await.unwrap(), Found::Row);
+    assert_eq!(operation.prepare().await.unwrap(), StepOutcome::Row);
     let first = operation.stamp();
     for node in &world.nodes {
         node.with(|state| state.layout = Some(layouts().1));
     }
     let rows = |stamp| vec![bytes(&alias("name", stamp, 1))];
-    assert_eq!(operation.write(rows(first)).await.unwrap(), Found::Row, "it has to be judged again");
+    assert_eq!(operation.write(rows(first)).await.unwrap(), StepOutcome::Row, "it has to be judged again");
     // Whoever was not heard of any more may have taken it.
     assert!(operation.stamp() > first && operation.was_tried());
     assert!(world.holders(&alias("name", first, 1)).is_empty());
     let second = operation.stamp();
-    assert_eq!(operation.write(rows(second)).await.unwrap(), Found::Over(End::Written(second)));
+    assert_eq!(operation.write(rows(second)).await.unwrap(), StepOutcome::Over(End::Written(second)));
     world.until(|world| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
 
@@ -330,7 +330,7 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     };
     assert!(carry_on(0).was_tried() && !carry_on(1).was_tried());
     let mut first = carry_on(0);
-    assert_eq!(first.prepare().await.unwrap(), Found::Over(End::Written(stamp)), "it took effect");
+    assert_eq!(first.prepare().await.unwrap(), StepOutcome::Over(End::Written(stamp)), "it took effect");
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));
     }

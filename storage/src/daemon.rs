@@ -12,29 +12,31 @@ use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
-use crate::notes;
 use crate::observe::{self, Observer};
 use crate::preflight;
 use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
 use crate::tables;
-use crate::workers::block_scan::BlockScan;
-use crate::workers::check_refs::CheckRefs;
-use crate::workers::compact::Compaction;
-use crate::workers::compact_metadata::MetadataCompaction;
-use crate::workers::drop_versions::DropVersions;
-use crate::workers::forget::{self, PartitionDrop};
-use crate::workers::layout_sync::{self, LayoutSync};
-use crate::workers::promises::Promises;
-use crate::workers::rebalance::Rebalance;
-use crate::workers::recount::Recount;
-use crate::workers::resync::Resync;
-use crate::workers::scrub::Scrub;
-use crate::workers::table_sync::{self, TableSync};
-use crate::workers::tombstones::Tombstones;
-use crate::workers::verify::Verify;
-use crate::workers::{self, Background, Settings, disk_watch, layout_driver, note_marks, timed_snapshot};
+use crate::workers::disks::compaction::Compaction;
+use crate::workers::disks::metadata_compaction::MetadataCompaction;
+use crate::workers::disks::rebalance::Rebalance;
+use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot};
+use crate::workers::gc::check_references::CheckRefs;
+use crate::workers::gc::drop_versions::DropVersions;
+use crate::workers::gc::promises::Promises;
+use crate::workers::gc::tombstones::Tombstones;
+use crate::workers::layout::layout_driver;
+use crate::workers::layout::layout_sync::{self, LayoutSync};
+use crate::workers::layout::partition_drop::{self, PartitionDrop};
+use crate::workers::repair::block_scan::BlockScan;
+use crate::workers::repair::recount::Recount;
+use crate::workers::repair::resync::Resync;
+use crate::workers::repair::scrub::Scrub;
+use crate::workers::repair::table_sync::{self, TableSync};
+use crate::workers::repair::verify::Verify;
+use crate::workers::{self, Background, Settings};
+use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
@@ -107,8 +109,8 @@ impl Running {
     pub async fn stop(self) {
         self.server.stop(STOP_GRACE).await;
         let engine = self.node.rows.engine.clone();
-        if let Err(error) = note_marks::move_marks(&self.node, true).await {
-            tracing::warn!(%error, "the next start will look through what was stored last");
+        if let Err(error) = checkpoint::advance(&self.node, true).await {
+            tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
         }
         let blocks = self.node.blocks.store.clone();
         let closed = self.node.env.run_blocking(move || {
@@ -116,7 +118,7 @@ impl Running {
             data_disks::close(&*engine)
         });
         if let Ok(Err(error)) = closed.await {
-            tracing::warn!(%error, "the next start will look for what a crash leaves");
+            tracing::warn!(%error, "cannot record a clean shutdown; the next start will run crash recovery");
         }
     }
 }
@@ -140,27 +142,28 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty)?);
     let (layout, staged) = layout_store.kept().await;
 
-    let mut noted = notes::find(&*engine, &blocks, &layout)?;
+    let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine)?;
-    let mut late = std::mem::take(&mut noted.late);
+    let mut late = std::mem::take(&mut recovery.late);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_date = reason.bytes().all(|b| b.is_ascii_digit());
         if is_date {
-            noted.give_up();
+            recovery.discard();
         }
-        let reason = if is_date { format!("a snapshot of {reason} ms was put back") } else { reason };
+        let reason =
+            if is_date { format!("a snapshot taken at Unix time {reason} ms was restored") } else { reason };
         tracing::warn!(
             reason,
-            "the metadata may lack what this node has acknowledged: partitions are pulled anew from other nodes; if those are \
-             lost, `hayloft meta trust` takes what is here for all there is"
+            "the metadata may be missing writes that this node acknowledged, so its partitions are resynchronized from other nodes; if \
+             those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
         layout_store.outlive(incarnation).await?;
-        notes::forget(&*engine, late.drain(..).map(|mark| mark.disk))?;
+        write_ahead::delete_checkpoints(&*engine, late.drain(..).map(|checkpoint| checkpoint.disk))?;
         snapshot::forget_restored(&*engine)?;
     }
 
-    let late_notes = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
+    let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
 
     let member = Member::new(secret.clone(), Role::Storage);
     let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), parts.rpc.clone()));
@@ -174,7 +177,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         .with_context(|| format!("cannot listen on {} (rpc_bind_addr)", parts.rpc_bind_addr))?;
     let local = if parts.rpc_local_socket { env.net.listen_local(&local_socket_name(id)) } else { Ok(None) };
     let local = local.unwrap_or_else(|error| {
-        tracing::warn!(%error, "no socket for processes on this machine (rpc_local_socket): they take the network");
+        tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
         None
     });
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
@@ -191,7 +194,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         cluster,
         membership: membership.clone(),
         layout_store,
-        late_notes,
+        pending_replay,
         sabotage: parts.sabotage,
     });
     let space = MetadataSpace::new(parts.metadata_disk);
@@ -200,10 +203,10 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
     let node =
         Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
-    if parts.sabotage.forget_notes {
-        noted.give_up();
+    if parts.sabotage.skip_replay {
+        recovery.discard();
     }
-    note_marks::carry_out(&node, noted).await?;
+    checkpoint::replay(&node, recovery).await?;
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
@@ -212,8 +215,8 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         // Before gossip starts, so that the cluster does not learn of a node that is refused.
         probe_public_addr(&env, pool, addr, meta::format::is_unused(&*node.rows.engine)?).await?;
     }
-    disk_watch::watch(&background);
-    note_marks::watch(&node);
+    disk_monitor::watch(&background);
+    checkpoint::watch(&node);
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
@@ -241,7 +244,7 @@ fn start_workers(background: &Arc<Background>) {
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
     {
-        workers::start(background, timed_snapshot::Timed::new(snapshots, interval));
+        workers::start(background, scheduled_snapshot::Timed::new(snapshots, interval));
     }
 }
 
@@ -257,7 +260,7 @@ fn wake_with_layout(background: &Arc<Background>) {
             if let Some(plane) = node.rows.started_plane() {
                 plane.commit.k2v().hub.end_before(node.control.cluster.layout().epoch);
             }
-            for worker in [table_sync::NAME, layout_sync::NAME, forget::NAME] {
+            for worker in [table_sync::NAME, layout_sync::NAME, partition_drop::NAME] {
                 background.workers.wake(worker);
             }
         }
@@ -269,7 +272,7 @@ pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     let dir = &config.metadata_dir;
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create metadata_dir {}", dir.display()))?;
     if let Err(error) = close_to_strangers(dir) {
-        tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, and with it the secrets of all keys: chmod 700");
+        tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, which includes all secret keys: run `chmod 700` on the directory");
     }
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
 }
@@ -379,7 +382,7 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     }
     let was = data_disks::accept(&*engine, path)?;
     was.map(Accepted::Forgotten).with_context(|| {
-        format!("this node knows of no disk at {}, and it is no other node's: just start it", path.display())
+        format!("this node has no record of a disk at {}, and it belongs to no other node: start the node without this command", path.display())
     })
 }
 
@@ -394,7 +397,7 @@ pub async fn go_on_alone(config: &StorageConfig, env: &Env) -> anyhow::Result<(u
 /// Opens the metadata of a node that must not run meanwhile.
 fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
     let claim = meta::Identity { cluster: config.rpc_secret().cluster_id(), node: identity(config)?.id() };
-    let engine = open_engine(config, &claim).context("the metadata can't be opened; is the node stopped?")?;
+    let engine = open_engine(config, &claim).context("cannot open the metadata; is the node stopped?")?;
     Ok((Arc::new(engine), claim))
 }
 
@@ -458,7 +461,7 @@ pub async fn run(
     tokio::select! { biased;
         () = stop => {}
         reason = engine_fails(&running.node) => {
-            tracing::error!(reason, "the metadata engine takes no more writes; this process ends, to be started again");
+            tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
             // At once: what is left of the engine could hold up an orderly end for ever.
             std::process::exit(1);
         }
@@ -469,28 +472,32 @@ pub async fn run(
     Ok(())
 }
 
-/// Between two looks at the metadata engine.
-const ENGINE_LOOK: Duration = Duration::from_secs(10);
-/// A write that takes longer than this never ends: no disk needs so long to wake up.
-const ENGINE_PATIENCE: Duration = Duration::from_mins(5);
+/// The time between checks of the metadata engine.
+const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
+const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Ready when the metadata engine has failed and a new process could open it: only that takes writes again. While its file
 /// system is full this node is still good for reading. Until then the manager of services hears that all is well.
 async fn engine_fails(node: &Arc<Node>) -> String {
-    let pause = service::watchdog().map_or(ENGINE_LOOK, |interval| interval.min(ENGINE_LOOK));
+    let pause =
+        service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {
         service::well();
         tokio::time::sleep(pause).await;
         let engine = node.rows.engine.clone();
-        let synced = tokio::time::timeout(ENGINE_PATIENCE, node.env.run_blocking(move || engine.sync()));
+        let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
         let reason = match synced.await {
             Ok(Ok(Err(error))) => error.to_string(),
-            Err(_) => format!("a write has not ended for {ENGINE_PATIENCE:?}"),
+            Err(_) => format!("a write has not completed within {ENGINE_WRITE_TIMEOUT:?}"),
             Ok(_) => continue,
         };
-        if node.rows.metadata_space.has_room(0) {
+        if node.rows.metadata_space.has_free_space(0) {
             return reason;
         }
-        tracing::warn!(reason, "the metadata engine takes no writes until there is room");
+        tracing::warn!(
+            reason,
+            "the metadata engine accepts no writes because its file system is full; free some space"
+        );
     }
 }

@@ -6,8 +6,8 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_storage::blocks::{
-    BlockConfig, BlockError, BlockIndex, BlockStore, DiskConfig, Health, Identity, MARKER, MemoryIndex,
-    OpenError, Place, adopt,
+    BlockConfig, BlockError, BlockIndex, BlockStore, DiskAddress, DiskConfig, Health, Identity, MARKER,
+    MemoryIndex, OpenError, adopt,
 };
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
 use std::sync::Arc;
@@ -34,13 +34,13 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
                     "{seed}"
                 );
             }
-            // Where syncs are slow, room was made ahead.
+            // Where syncs are slow, space was preallocated.
             store.close();
             drop(store);
             store = open();
         }
     }
-    let packed = |h: &Hash| matches!(index.get(h).unwrap().place, Place::Packed { .. });
+    let packed = |h: &Hash| matches!(index.get(h).unwrap().place, DiskAddress::Packed { .. });
     assert_eq!(hashes.iter().filter(|h| packed(h)).count(), 6);
     let stats = store.stats().await.unwrap();
     assert_eq!(stats.iter().map(|disk| disk.blocks).sum::<u64>(), 11);
@@ -50,7 +50,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
         let location = index.remove(hash).unwrap();
         store.delete(hash, &location).await.unwrap();
         store.delete(hash, &location).await.unwrap();
-        if location.place == Place::Plain {
+        if location.place == DiskAddress::Plain {
             assert!(matches!(store.get(hash, &location).await, Err(BlockError::Missing { .. })));
         }
     }
@@ -246,7 +246,7 @@ async fn a_failed_sync_ends_trust_in_a_disk_until_restart() {
 }
 
 #[tokio::test]
-async fn read_only_and_failing_disks_are_set_aside_not_fatal() {
+async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     let (a, b, index) = (MemoryDisk::new("a"), MemoryDisk::new("b"), MemoryIndex::default());
     let store = open(&[&a], &index);
     let hash = put(&store, &index, 1, 500).await;
@@ -322,13 +322,13 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let ours = String::from_utf8(text.clone()).unwrap();
     let newer = ours.replace("\"format\": 1", "\"format\": 2").replace("\"crc\": ", "\"crc\": 1");
     marker.write_at(newer.as_bytes(), 0).unwrap();
-    assert!(refused(&disk, IDENTITY).contains("format 2, this program knows formats up to 1"));
-    // With the checksum of the first format it is that one, with a flipped bit: the disk is set aside, or mended if known.
+    assert!(refused(&disk, IDENTITY).contains("format 2, but this release supports formats up to 1"));
+    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or mended if known.
     let flipped = format!("{} ", ours.replace("\"format\": 1", "\"format\": 3"));
     marker.write_at(flipped.as_bytes(), 0).unwrap();
     let id = store.stats().await.unwrap()[0].id;
     let health = try_open(vec![memory(&disk)], &index).unwrap().stats().await.unwrap()[0].health.to_string();
-    assert!(health.contains("damaged"), "{health}");
+    assert!(health.contains("corrupt"), "{health}");
     let known = DiskConfig { known_as: id, ..memory(&disk) };
     assert_eq!(try_open(vec![known], &index).unwrap().stats().await.unwrap()[0].health, Health::Healthy);
     assert_eq!(try_open(vec![memory(&disk)], &index).unwrap().stats().await.unwrap()[0].id, id);
@@ -382,7 +382,7 @@ async fn puts_that_wait_together_share_one_sync() {
 #[tokio::test]
 async fn no_zeros_are_written_for_a_small_batch_between_large_ones() {
     let disk = MemoryDisk::new("a");
-    disk.want_room(true);
+    disk.set_preallocation(true);
     let store = open_in_turn(&disk);
     put_together(&store, 0..30, 60_000).await;
     let before = disk.used();
@@ -492,24 +492,24 @@ async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_who
 }
 
 #[tokio::test]
-async fn room_made_ahead_reaches_into_the_next_segment_and_goes_at_a_stop() {
+async fn preallocation_extends_into_the_next_segment_and_is_truncated_at_shutdown() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
-    disk.want_room(true);
+    disk.set_preallocation(true);
     let store = open(&[&disk], &index);
     let has_spare = || disk.exists("tmp/segment").unwrap();
     let mut spares = Vec::new();
     for seed in 0..8 {
         put(&store, &index, seed, 900).await;
-        store.make_room();
-        store.make_room();
+        store.preallocate();
+        store.preallocate();
         spares.push(has_spare());
     }
     assert_eq!(spares, [false, true, true, false, false, true, true, false]);
     for seed in 8..10 {
         put(&store, &index, seed, 900).await;
     }
-    store.make_room();
-    store.make_room();
+    store.preallocate();
+    store.preallocate();
     assert!(has_spare());
     store.close();
     assert!(!has_spare());

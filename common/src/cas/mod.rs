@@ -15,23 +15,23 @@
 
 mod acceptor;
 mod lineage;
-mod mark;
 mod proposer;
 mod row;
-mod standing;
+mod row_stamp;
+mod token;
 
 pub use acceptor::{AcceptReply, Acceptor, Forget, Prepared};
 pub use lineage::{Fate, Lineage, MAX_STEPS, Step};
-pub use mark::Mark;
 pub use proposer::{Accept, Answer, Condition, End, Next, Proposer, Sets, Stamped, Try};
-pub use row::{Governed, Wanted};
-pub use standing::Standing;
+pub use row::{CasRow, Wanted};
+pub use row_stamp::RowStamp;
+pub use token::IdempotencyToken;
 
 use crate::schema::TableId;
 use crate::stamp::Stamp;
 
 /// Whether rows of this table can be written conditionally. If so, plain writes to them are checked against promises.
-pub fn governs(table: TableId) -> bool {
+pub fn supports_cas(table: TableId) -> bool {
     matches!(table, TableId::Object | TableId::Alias)
 }
 

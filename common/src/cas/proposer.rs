@@ -9,8 +9,8 @@
 
 use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{Fate, Lineage};
-use super::mark::Mark;
-use super::standing::Standing;
+use super::row_stamp::RowStamp;
+use super::token::IdempotencyToken;
 use crate::id::NodeId;
 use crate::layout::{ConsistencyMode, QuorumState, Tracker, write_quorum};
 use crate::stamp::Stamp;
@@ -162,7 +162,7 @@ pub struct Proposer<V> {
     /// Attempts whose row some node may hold.
     tried: Vec<Try>,
     /// The idempotency token of the client's request, which another proposer may already have executed.
-    mark: Option<Mark>,
+    token: Option<IdempotencyToken>,
     /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
     keeps: bool,
     /// See [`Proposer::may_repeat`].
@@ -179,13 +179,13 @@ pub struct Proposer<V> {
     tracker: Tracker,
     refused: Vec<NodeId>,
     /// Each node's state of the row, and whether the row is settled on that node.
-    held: Vec<(NodeId, Standing, bool)>,
+    held: Vec<(NodeId, RowStamp, bool)>,
     row: Option<V>,
-    standing: Standing,
+    row_stamp: RowStamp,
     lineage: Lineage,
 }
 
-const NOTHING: Standing = Standing::Absent { floor: Stamp::ZERO };
+const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
     /// Creates a proposer. `tried` is the refused plain write that this operation continues, which some node may hold.
@@ -193,7 +193,7 @@ impl<V: Stamped> Proposer<V> {
         let tried: Vec<Try> = tried.into_iter().filter(|tried| !tried.is_nowhere()).collect();
         let sets = Sets { sets: Vec::new(), version: 0 };
         Self {
-            mark: None,
+            token: None,
             keeps: false,
             repeats: false,
             unused: Vec::new(),
@@ -206,15 +206,15 @@ impl<V: Stamped> Proposer<V> {
             refused: Vec::new(),
             held: Vec::new(),
             row: None,
-            standing: NOTHING,
+            row_stamp: NOTHING,
             lineage: Lineage::default(),
             tried,
         }
     }
 
     /// Sets the idempotency token of the client's request.
-    pub fn mark(&mut self, mark: Mark) {
-        self.mark = Some(mark);
+    pub fn set_token(&mut self, token: IdempotencyToken) {
+        self.token = Some(token);
     }
 
     /// Allows the operation to be applied twice. If an earlier attempt cannot be resolved, the proposer then continues as if that
@@ -227,8 +227,8 @@ impl<V: Stamped> Proposer<V> {
     ///
     /// A token in a row's stamp means that this request took effect. It is therefore left out when the attempt only rewrites a row on
     /// which the condition failed.
-    pub fn marked(&self, ballot: Stamp) -> Stamp {
-        self.mark.filter(|_| !self.keeps).map_or(ballot, |mark| mark.on(ballot))
+    pub fn with_token(&self, ballot: Stamp) -> Stamp {
+        self.token.filter(|_| !self.keeps).map_or(ballot, |token| token.on(ballot))
     }
 
     /// Asks for a new attempt, whose ballot carries the idempotency token unless the attempt `keeps` the existing row.
@@ -249,7 +249,7 @@ impl<V: Stamped> Proposer<V> {
         self.sets = sets;
         self.refused.clear();
         self.held.clear();
-        (self.row, self.standing, self.lineage) = (None, NOTHING, Lineage::default());
+        (self.row, self.row_stamp, self.lineage) = (None, NOTHING, Lineage::default());
         self.stage = Stage::Preparing;
     }
 
@@ -259,8 +259,8 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// The row's stamp according to the quorum, or the floor if there is no row. No version that the row has ever had is above it.
-    pub fn standing(&self) -> Stamp {
-        self.standing.stamp()
+    pub fn row_stamp(&self) -> Stamp {
+        self.row_stamp.stamp()
     }
 
     /// The stamp that the next ballot must exceed.
@@ -284,8 +284,8 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// The base and the lineage to send with *accept*.
-    pub fn accept(&self) -> (Standing, &Lineage) {
-        (self.standing, &self.lineage)
+    pub fn accept(&self) -> (RowStamp, &Lineage) {
+        (self.row_stamp, &self.lineage)
     }
 
     /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
@@ -319,9 +319,9 @@ impl<V: Stamped> Proposer<V> {
         if self.held.iter().any(|(other, _, _)| *other == node) || !self.tracker.nodes().any(|n| n == node) {
             return Next::Wait;
         }
-        let standing = row.as_ref().map_or(Standing::Absent { floor }, |row| Standing::Row(row.stamp()));
-        self.held.push((node, standing, settled));
-        self.standing = self.standing.merge(standing);
+        let row_stamp = row.as_ref().map_or(RowStamp::Absent { floor }, |row| RowStamp::Row(row.stamp()));
+        self.held.push((node, row_stamp, settled));
+        self.row_stamp = self.row_stamp.merge(row_stamp);
         self.lineage.merge(&lineage);
         match (&mut self.row, row) {
             (Some(ours), Some(theirs)) => ours.absorb(theirs),
@@ -383,9 +383,9 @@ impl<V: Stamped> Proposer<V> {
         for node in self.tracker.failed() {
             tracker.fail(node);
         }
-        for (node, standing, settled) in &self.held {
-            let same = match (standing, self.standing) {
-                (Standing::Absent { .. }, Standing::Absent { .. }) => true,
+        for (node, row_stamp, settled) in &self.held {
+            let same = match (row_stamp, self.row_stamp) {
+                (RowStamp::Absent { .. }, RowStamp::Absent { .. }) => true,
                 (ours, merged) => *ours == merged,
             };
             if same && *settled {
@@ -413,7 +413,7 @@ impl<V: Stamped> Proposer<V> {
         }
         let mut unknown = false;
         for tried in &self.tried {
-            match self.lineage.fate(tried.stamp, self.standing) {
+            match self.lineage.fate(tried.stamp, self.row_stamp) {
                 Fate::Without => {}
                 Fate::Unseen => unknown |= tried.may_have_stood(&self.sets),
                 Fate::Unknown => unknown = true,
@@ -430,19 +430,19 @@ impl<V: Stamped> Proposer<V> {
 
     /// Finds an attempt that took effect and carries this request's idempotency token, but was made by another proposer.
     fn done_before(&self) -> Option<Stamp> {
-        let mark = self.mark?;
-        let row = matches!(self.standing, Standing::Row(_)).then(|| self.standing.stamp());
-        let is_other = |stamp: &Stamp| mark.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
-        let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.standing) == Fate::TookEffect;
+        let token = self.token?;
+        let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
+        let is_other = |stamp: &Stamp| token.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
+        let took_effect = |stamp: &Stamp| self.lineage.fate(*stamp, self.row_stamp) == Fate::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
     }
 
     /// Continues with the result of evaluating the condition on [`Proposer::row`].
     pub fn judged(&mut self, condition: Condition) -> Next {
         let Stage::Judging { promised } = self.stage else { return Next::Wait };
-        let is_marked = self.mark.is_some_and(|mark| mark.is_on(self.ballot));
+        let has_token = self.token.is_some_and(|token| token.is_on(self.ballot));
         match condition {
-            Condition::Holds if promised && self.mark.is_some() && !is_marked => self.again(false),
+            Condition::Holds if promised && self.token.is_some() && !has_token => self.again(false),
             Condition::Holds if promised => self.accepting(Accept::New),
             Condition::Holds => {
                 self.may_decline = false;
@@ -455,7 +455,7 @@ impl<V: Stamped> Proposer<V> {
             Condition::Fails if self.tried.is_empty() && self.settled() == QuorumState::Reached => {
                 self.over(End::Failed)
             }
-            Condition::Fails if self.row.is_some() && is_marked => self.again(true),
+            Condition::Fails if self.row.is_some() && has_token => self.again(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
             Condition::Fails if self.was_tried() => self.over(End::Unknown),

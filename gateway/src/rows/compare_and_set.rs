@@ -10,10 +10,10 @@ use super::{Rows, all};
 use crate::error::DomainError;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::store::{Put, Tried};
-use hayloft_common::cas::{End, Governed, Wanted};
+use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::schema::place_of;
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::cas::Found;
+use hayloft_proto::cas::StepOutcome;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 
 /// How many more times a plain write with an unknown outcome may be repeated. Every client would retry on the error
@@ -43,7 +43,7 @@ impl Repeats {
 pub(crate) enum Ended {
     Written,
     /// The condition failed on this row.
-    Failed(Option<Governed>),
+    Failed(Option<CasRow>),
 }
 
 impl Rows {
@@ -122,18 +122,20 @@ impl Rows {
         &self,
         read: ReadRow,
         wanted: Wanted,
-        judge: impl Fn(Option<&Governed>) -> bool + Send + Sync,
+        judge: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
         make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
     ) -> Result<Ended, DomainError> {
         let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);
         let mut found = operation.prepare().await?;
         loop {
             found = match found {
-                Found::Row if judge(operation.row()) => operation.write(make(operation.stamp())).await?,
-                Found::Row => operation.fail().await?,
-                Found::Over(End::Written(_)) => return Ok(Ended::Written),
-                Found::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
-                Found::Over(End::Unknown) => {
+                StepOutcome::Row if judge(operation.row()) => {
+                    operation.write(make(operation.stamp())).await?
+                }
+                StepOutcome::Row => operation.fail().await?,
+                StepOutcome::Over(End::Written(_)) => return Ok(Ended::Written),
+                StepOutcome::Over(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
+                StepOutcome::Over(End::Unknown) => {
                     return Err(DomainError::Overtaken);
                 }
             };

@@ -8,7 +8,7 @@ use super::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{Governed, Mark, Wanted};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -18,7 +18,7 @@ use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, slice};
 use hayloft_proto::body::Body;
-use hayloft_proto::cas::{self, CasError, Found, Operation, Why};
+use hayloft_proto::cas::{self, CasError, Operation, StepOutcome, Why};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, EarlyRead, FanoutError, Verdict};
@@ -213,7 +213,7 @@ struct ConditionalCalls(Operation);
 
 #[async_trait]
 impl Conditional for ConditionalCalls {
-    fn row(&self) -> Option<&Governed> {
+    fn row(&self) -> Option<&CasRow> {
         self.0.row()
     }
 
@@ -222,7 +222,7 @@ impl Conditional for ConditionalCalls {
     }
 
     fn standing(&self) -> Stamp {
-        self.0.standing()
+        self.0.row_stamp()
     }
 
     fn was_tried(&self) -> bool {
@@ -237,19 +237,19 @@ impl Conditional for ConditionalCalls {
         self.0.may_repeat();
     }
 
-    fn mark(&mut self, mark: Mark) {
-        self.0.mark(mark);
+    fn mark(&mut self, mark: IdempotencyToken) {
+        self.0.set_token(mark);
     }
 
-    async fn prepare(&mut self) -> Result<Found, ConditionalError> {
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.0.prepare().await.map_err(conditional_failed)
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError> {
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
         self.0.write(rows).await.map_err(conditional_failed)
     }
 
-    async fn fail(&mut self) -> Result<Found, ConditionalError> {
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.0.fail().await.map_err(conditional_failed)
     }
 }

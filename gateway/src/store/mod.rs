@@ -15,12 +15,12 @@ mod local;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
-use hayloft_common::cas::{Governed, Mark, Wanted};
+use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
-use hayloft_proto::cas::Found;
+use hayloft_proto::cas::StepOutcome;
 pub use hayloft_proto::cas::{Put, Tried};
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
@@ -98,7 +98,7 @@ impl From<ConditionalError> for DomainError {
 #[async_trait]
 pub trait Conditional: Send + Sync {
     /// The row as a quorum holds it, tombstones included.
-    fn row(&self) -> Option<&Governed>;
+    fn row(&self) -> Option<&CasRow>;
 
     /// What the row to be written must be stamped with.
     fn stamp(&self) -> Stamp;
@@ -112,20 +112,20 @@ pub trait Conditional: Send + Sync {
     /// See [`hayloft_proto::cas::Operation::withdraw`].
     fn withdraw(&mut self, rows: Vec<ObjectRow>);
 
-    /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::Mark`].
-    fn mark(&mut self, mark: Mark);
+    /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::IdempotencyToken`].
+    fn mark(&mut self, mark: IdempotencyToken);
 
     /// See [`hayloft_common::cas::Proposer::may_repeat`].
     fn may_repeat(&mut self);
 
     /// Finds out what is there. 1 R.
-    async fn prepare(&mut self) -> Result<Found, ConditionalError>;
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
 
     /// The condition holds: writes the row, and rows of the same partition that go along. 1 R.
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError>;
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError>;
 
     /// The condition fails. 0 R, or 1.
-    async fn fail(&mut self) -> Result<Found, ConditionalError>;
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
 }
 
 /// What a read quorum answered.

@@ -4,12 +4,12 @@
 use super::State;
 use async_trait::async_trait;
 use hayloft_common::cas::{
-    self, Answer, Condition, End, Governed, Mark, Next, Proposer, Sets, Stamped as _, Wanted,
+    self, Answer, CasRow, Condition, End, IdempotencyToken, Next, Proposer, Sets, Stamped as _, Wanted,
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_gateway::store::{Conditional, ConditionalError, StoreError, Tried};
-use hayloft_proto::cas::{Along, Found};
+use hayloft_proto::cas::{CompanionRows, StepOutcome};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use parking_lot::Mutex;
@@ -23,9 +23,9 @@ pub(super) struct Operation {
     clock: HybridClock,
     read: ReadRow,
     wanted: Wanted,
-    proposer: Proposer<Governed>,
-    along: Along,
-    mark: Option<Mark>,
+    proposer: Proposer<CasRow>,
+    along: CompanionRows,
+    mark: Option<IdempotencyToken>,
     tries: u32,
 }
 
@@ -37,7 +37,7 @@ impl Operation {
         floor: Stamp,
         tried: Option<Tried>,
     ) -> Self {
-        let along = Along::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
+        let along = CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
         let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
         proposer.raise(floor);
         Self { state, clock, read, wanted, proposer, along, mark: None, tries: 0 }
@@ -47,14 +47,14 @@ impl Operation {
         ConditionalError { error, maybe_written: self.proposer.was_tried() }
     }
 
-    async fn drive(&mut self, mut next: Next) -> Result<Found, ConditionalError> {
+    async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, ConditionalError> {
         loop {
             tokio::task::yield_now().await;
             next = match next {
-                Next::Judge => return Ok(Found::Row),
+                Next::Judge => return Ok(StepOutcome::Row),
                 Next::Over(end) => {
                     self.release(end);
-                    return Ok(Found::Over(end));
+                    return Ok(StepOutcome::Over(end));
                 }
                 Next::Again => self.ask()?,
                 Next::Restart => {
@@ -99,8 +99,8 @@ impl Operation {
         let sent = state.send("prepare", move |replica| replica.prepare(&message));
         let (mut next, mut along) = (Next::Wait, Vec::new());
         for (node, reply) in sent.map_err(|e| self.failed(e))? {
-            let row = reply.row.and_then(|row| Governed::decode(self.read.table, &row).unwrap());
-            along.extend(row.as_ref().map(|row| (row.stamp(), reply.along)));
+            let row = reply.row.and_then(|row| CasRow::decode(self.read.table, &row).unwrap());
+            along.extend(row.as_ref().map(|row| (row.stamp(), reply.companion_rows)));
             let answer = Answer { reply: reply.reply, row, floor: reply.floor, lineage: reply.lineage };
             next = self.proposer.on_prepare(State::id(node), ballot, answer);
             if next != Next::Wait {
@@ -170,7 +170,7 @@ impl Operation {
 
 #[async_trait]
 impl Conditional for Operation {
-    fn row(&self) -> Option<&Governed> {
+    fn row(&self) -> Option<&CasRow> {
         self.proposer.row()
     }
 
@@ -179,7 +179,7 @@ impl Conditional for Operation {
     }
 
     fn standing(&self) -> Stamp {
-        self.proposer.standing()
+        self.proposer.row_stamp()
     }
 
     fn was_tried(&self) -> bool {
@@ -194,18 +194,18 @@ impl Conditional for Operation {
         self.proposer.may_repeat();
     }
 
-    fn mark(&mut self, mark: Mark) {
+    fn mark(&mut self, mark: IdempotencyToken) {
         self.mark = Some(mark);
-        self.proposer.mark(mark);
+        self.proposer.set_token(mark);
     }
 
-    async fn prepare(&mut self) -> Result<Found, ConditionalError> {
+    async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
         self.drive(Next::Again).await
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<Found, ConditionalError> {
+    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
         tokio::task::yield_now().await;
-        assert_eq!(Governed::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
+        assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
         let next = match self.proposer.judged(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.along.write(self.stamp(), rows);
@@ -216,7 +216,7 @@ impl Conditional for Operation {
         self.drive(next).await
     }
 
-    async fn fail(&mut self) -> Result<Found, ConditionalError> {
+    async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
         let next = self.proposer.judged(Condition::Fails);
         self.drive(next).await
     }

@@ -5,7 +5,7 @@
 
 use super::message;
 use super::table::{ReadRow, RowBytes};
-use hayloft_common::cas::{AcceptReply, Lineage, Prepared, Standing, Wanted};
+use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::layout::Partition;
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct PrepareRowReply {
     pub lineage: Lineage,
     /// Rows that were written along with this one when it was accepted here, as they are now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub along: Vec<RowBytes>,
+    pub companion_rows: Vec<RowBytes>,
 }
 
 /// Second phase: store rows, all or none, in one transaction.
@@ -40,7 +40,7 @@ pub struct PrepareRowReply {
 pub struct AcceptRow {
     pub ballot: Stamp,
     /// What the row was judged on.
-    pub base: Standing,
+    pub base: RowStamp,
     pub lineage: Lineage,
     /// First the row itself, stamped with the ballot; then rows of the same partition that go along, which are merged. Those that have
     /// another stamp belong to an earlier try, or tell nodes that may have missed it what is there.

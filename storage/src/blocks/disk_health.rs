@@ -1,4 +1,4 @@
-//! What state a disk is in, and how it changes. Pure: events in, states out.
+//! Disk health: the state machine that quarantines a failing disk by making it read-only or taking it offline. It does no I/O.
 //!
 //! ```text
 //! Healthy ⇄ Full          free space or the configured capacity crossed the reserve, either way
@@ -7,10 +7,10 @@
 //! any but Failed ⇄ Hanging   it does not answer / it answers again
 //! ```
 //!
-//! `ReadOnly` and `Failed` last until the daemon is started again: a failed sync ends trust, since what
-//! the kernel still claims to hold may never have reached the platter. (A disk that was *gone*, see [`Monitor::is_gone`],
-//! may be opened anew before, with a new monitor.) No state is fatal to the daemon:
-//! blocks of a failed disk are answered as unreadable, and fetched from other nodes again.
+//! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
+//! still serves from its cache may never have been written. The exception is a disk that was only missing ([`Monitor::is_gone`]), which
+//! can be reopened with a new monitor. No state is fatal to the daemon: the blocks of a failed disk are reported as unreadable and
+//! fetched again from other nodes.
 
 use serde::Serialize;
 use std::fmt;
@@ -74,11 +74,11 @@ impl Health {
 
 impl fmt::Display for Health {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let until = "until the daemon is restarted; check the disk";
+        let until = "until the node is restarted (check the disk first)";
         match self {
             Self::Healthy => write!(f, "healthy"),
             Self::Full => {
-                write!(f, "full: what is left is below the reserve, or the configured capacity is used up")
+                write!(f, "full: free space is below the reserve, or the configured capacity is reached")
             }
             Self::ReadOnly { reason } => match reason {
                 ReadOnlyReason::Configured => write!(f, "read-only: configured"),
@@ -89,7 +89,7 @@ impl fmt::Display for Health {
                 }
             },
             Self::Failed { reason } => write!(f, "failed, offline {until}: {reason}"),
-            Self::Hanging => write!(f, "hanging: it has not answered for long; check the disk"),
+            Self::Hanging => write!(f, "hanging: I/O requests are not completing; check the disk"),
         }
     }
 }
@@ -187,7 +187,7 @@ impl Monitor {
             Event::ReadFailed(error) => {
                 self.read_errors += 1;
                 (self.read_errors >= MAX_READ_ERRORS).then(|| Health::Failed {
-                    reason: format!("{} read errors in a row, the last: {error}", self.read_errors),
+                    reason: format!("{} consecutive read errors, most recently: {error}", self.read_errors),
                 })
             }
             Event::WriteFailed(error) => Some(match error.kind() {
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn read_errors_in_a_row_set_a_disk_aside() {
+    fn read_errors_in_a_row_quarantine_a_disk() {
         let mut monitor = Monitor::new(true);
         for _ in 1..MAX_READ_ERRORS {
             assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);

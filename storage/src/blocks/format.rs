@@ -12,17 +12,17 @@
 //! record           header, payload of `length` bytes, zeros up to a multiple of 64
 //! ```
 //!
-//! A packed block may be followed by a note: a record with the magic "HNOT" and the block's hash, whose payload says what is
-//! written to the metadata with the block (`notes.rs`). Release 0.1 passes over notes as it does over damaged bytes.
+//! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload says what is
+//! written to the metadata with the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
 //!
-//! Zeros between records are room made ahead, or the hole that a deleted block left.
+//! Zeros between records are preallocated space, or the hole that a deleted block left.
 //!
 //! A record says by itself which block it holds and where it belongs (`place` is segment and offset, or
 //! `u64::MAX` in a file of its own), so the index can be rebuilt by scanning, and a record that was
 //! written to the wrong place, or that is a copy inside some user's data, is not taken for one. After a
 //! torn write a scan goes on at the next multiple of 64 where a header checks out.
 
-use super::index::{DiskId, Place};
+use super::index::{DiskAddress, DiskId};
 use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -34,30 +34,30 @@ pub const FORMAT: u8 = 1;
 
 const SEGMENT_MAGIC: &[u8; 8] = b"HAYLSEG\n";
 const RECORD_MAGIC: &[u8; 4] = b"HBLK";
-const NOTE_MAGIC: &[u8; 4] = b"HNOT";
+const REDO_MAGIC: &[u8; 4] = b"HNOT";
 
 /// Why a header or record cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    #[error("cut short: {found} of {needed} bytes")]
+    #[error("truncated: {found} of {needed} bytes")]
     Short { found: usize, needed: usize },
-    #[error("nothing was written here")]
+    #[error("no data was written at this position")]
     Unwritten,
-    #[error("no {what} header here")]
+    #[error("no {what} header at this position")]
     NoMagic { what: &'static str },
-    #[error("the {what} header is damaged (checksum)")]
+    #[error("the {what} header is corrupt (checksum mismatch)")]
     HeaderDamaged { what: &'static str },
     #[error(
-        "{what} format {found} is not known to this program, which reads up to format {FORMAT}; upgrade it"
+        "{what} format {found} is not supported by this release, which reads up to format {FORMAT}; upgrade Hayloft"
     )]
     UnknownFormat { what: &'static str, found: u16 },
-    #[error("holds another block, {found}")]
+    #[error("the record contains a different block, {found}")]
     OtherBlock { found: Hash },
-    #[error("belongs elsewhere (misplaced or copied)")]
+    #[error("the record belongs to another location (it was misplaced or copied)")]
     Misplaced,
-    #[error("the payload is damaged (checksum)")]
+    #[error("the payload is corrupt (checksum mismatch)")]
     PayloadDamaged,
-    #[error("payload of {found} bytes, at most {max} are possible")]
+    #[error("a payload of {found} bytes exceeds the limit of {max}")]
     TooLong { found: usize, max: usize },
 }
 
@@ -140,7 +140,7 @@ impl SegmentHeader {
 pub enum RecordKind {
     Block,
     /// What goes with the block before it.
-    Note,
+    Redo,
 }
 
 /// The start of a record, packed or in a file of its own.
@@ -150,7 +150,7 @@ pub struct RecordHeader {
     /// Of the block.
     pub hash: Hash,
     pub disk: DiskId,
-    pub place: Place,
+    pub place: DiskAddress,
     /// Length of the payload (the envelope) in bytes.
     pub len: u32,
     pub payload_crc: u32,
@@ -158,25 +158,25 @@ pub struct RecordHeader {
 
 impl RecordHeader {
     /// The header for `payload` at `place`.
-    pub fn new(hash: Hash, disk: DiskId, place: Place, payload: &[u8]) -> Self {
+    pub fn new(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
         let (len, payload_crc) = (payload.len() as u32, crc32c(payload));
         Self { kind: RecordKind::Block, hash, disk, place, len, payload_crc }
     }
 
-    /// The same for a note to the block `hash`.
-    pub fn of_note(hash: Hash, disk: DiskId, place: Place, payload: &[u8]) -> Self {
-        Self { kind: RecordKind::Note, ..Self::new(hash, disk, place, payload) }
+    /// The header of the redo record for the block `hash`.
+    pub fn for_redo(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
+        Self { kind: RecordKind::Redo, ..Self::new(hash, disk, place, payload) }
     }
 
     pub fn encode(&self) -> [u8; HEADER] {
         let place = match self.place {
-            Place::Packed { segment, offset } => u64::from(segment) << 32 | u64::from(offset),
-            Place::Plain => u64::MAX,
+            DiskAddress::Packed { segment, offset } => u64::from(segment) << 32 | u64::from(offset),
+            DiskAddress::Plain => u64::MAX,
         };
         let mut out = [0; HEADER];
         out[..4].copy_from_slice(match self.kind {
             RecordKind::Block => RECORD_MAGIC,
-            RecordKind::Note => NOTE_MAGIC,
+            RecordKind::Redo => REDO_MAGIC,
         });
         out[4] = FORMAT;
         out[8..12].copy_from_slice(&self.len.to_le_bytes());
@@ -189,12 +189,12 @@ impl RecordHeader {
     }
 
     /// Reads a header that stands at `place` of `disk`; one that says otherwise is refused.
-    pub fn decode(bytes: &[u8], disk: DiskId, place: Place) -> Result<Self, FormatError> {
+    pub fn decode(bytes: &[u8], disk: DiskId, place: DiskAddress) -> Result<Self, FormatError> {
         let what = "record";
         let header = header_bytes(bytes)?;
         let kind = match header.first_chunk() {
             Some(RECORD_MAGIC) => RecordKind::Block,
-            Some(NOTE_MAGIC) => RecordKind::Note,
+            Some(REDO_MAGIC) => RecordKind::Redo,
             _ if *header == [0; HEADER] => return Err(FormatError::Unwritten),
             _ => return Err(FormatError::NoMagic { what }),
         };
@@ -232,7 +232,12 @@ impl RecordHeader {
 
 /// Checks a whole record that was read where block `hash` should be; the payload is `bytes[HEADER..end]`
 /// and `end` is returned.
-pub fn check_record(bytes: &[u8], hash: &Hash, disk: DiskId, place: Place) -> Result<usize, FormatError> {
+pub fn check_record(
+    bytes: &[u8],
+    hash: &Hash,
+    disk: DiskId,
+    place: DiskAddress,
+) -> Result<usize, FormatError> {
     let header = RecordHeader::decode(bytes, disk, place)?;
     if header.kind != RecordKind::Block {
         return Err(FormatError::NoMagic { what: "block" });
@@ -282,14 +287,19 @@ mod tests {
     use proptest::prelude::*;
 
     fn header() -> RecordHeader {
-        RecordHeader::new(Hash([0xab; 32]), DiskId(7), Place::Packed { segment: 3, offset: 640 }, b"payload")
+        RecordHeader::new(
+            Hash([0xab; 32]),
+            DiskId(7),
+            DiskAddress::Packed { segment: 3, offset: 640 },
+            b"payload",
+        )
     }
 
     #[test]
     fn headers_round_trip_and_names_parse_back() {
         let segment = SegmentHeader { node: NodeId([5; 32]), disk: DiskId(9), segment: 77 };
         assert_eq!(SegmentHeader::decode(&segment.encode()), Ok(segment));
-        for place in [Place::Plain, Place::Packed { segment: 1, offset: 64 }] {
+        for place in [DiskAddress::Plain, DiskAddress::Packed { segment: 1, offset: 64 }] {
             let record = RecordHeader { place, ..header() };
             assert_eq!(RecordHeader::decode(&record.encode(), DiskId(7), place), Ok(record));
         }
@@ -308,24 +318,24 @@ mod tests {
         let golden = "48424c4b01000000070000007069e3f48002000003000000abababababababababababababababab\
                       abababababababababababababababab07000000e4dcafc9";
         assert_eq!(hex::encode(header().encode()), golden);
-        let note = RecordHeader { kind: RecordKind::Note, ..header() };
+        let redo = RecordHeader { kind: RecordKind::Redo, ..header() };
         let golden = "484e4f5401000000070000007069e3f48002000003000000abababababababababababababababab\
                       abababababababababababababababab07000000";
-        assert_eq!(hex::encode(&note.encode()[..HEADER - 4]), golden);
+        assert_eq!(hex::encode(&redo.encode()[..HEADER - 4]), golden);
     }
 
     #[test]
     fn a_record_elsewhere_or_of_another_disk_or_format_is_refused() {
         let bytes = header().encode();
         let place = header().place;
-        let moved = Place::Packed { segment: 3, offset: 704 };
+        let moved = DiskAddress::Packed { segment: 3, offset: 704 };
         assert_eq!(RecordHeader::decode(&bytes, DiskId(7), moved), Err(FormatError::Misplaced));
         assert_eq!(RecordHeader::decode(&bytes, DiskId(8), place), Err(FormatError::Misplaced));
         let mut newer = bytes;
         newer[4] = 2;
         seal(&mut newer);
         let error = RecordHeader::decode(&newer, DiskId(7), place).unwrap_err();
-        assert!(error.to_string().contains("format 2 is not known"), "{error}");
+        assert!(error.to_string().contains("format 2 is not supported"), "{error}");
     }
 
     proptest! {
@@ -334,12 +344,12 @@ mod tests {
             payload in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(),
         ) {
             let hash = Hash::of(&payload);
-            let mut bytes = RecordHeader::new(hash, DiskId(1), Place::Plain, &payload).encode().to_vec();
+            let mut bytes = RecordHeader::new(hash, DiskId(1), DiskAddress::Plain, &payload).encode().to_vec();
             bytes.extend_from_slice(&payload);
-            prop_assert_eq!(check_record(&bytes, &hash, DiskId(1), Place::Plain), Ok(bytes.len()));
+            prop_assert_eq!(check_record(&bytes, &hash, DiskId(1), DiskAddress::Plain), Ok(bytes.len()));
             let bit = at.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1_u8 << (bit % 8);
-            prop_assert!(check_record(&bytes, &hash, DiskId(1), Place::Plain).is_err());
+            prop_assert!(check_record(&bytes, &hash, DiskId(1), DiskAddress::Plain).is_err());
         }
     }
 }

@@ -39,9 +39,9 @@ mod watch;
 pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
-pub use index::{BlockIndex, DiskId, Location, LocationError, MemoryIndex, Place};
+pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
 pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
-pub use scan::{Noted, Notes, Scan, ScanDepth, ScanItem};
+pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
 pub use usage::SegmentUsage;
@@ -62,7 +62,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use volume::{Found, Ticket, Volume, identify};
+use volume::{DiskProbe, Ticket, Volume, identify};
 
 /// A configured disk that is not in use.
 #[derive(Clone)]
@@ -105,7 +105,7 @@ pub struct BlockStore(Arc<Inner>);
 
 impl BlockStore {
     /// Opens the data directories and marks new ones. Blocks its thread. An error is a mistake in the configuration; disks
-    /// that merely fail are set aside. What they hold is not known yet: [`BlockStore::count`].
+    /// that merely fail are taken offline. What they hold is not known yet: [`BlockStore::count`].
     pub fn open(
         disks: Vec<DiskConfig>,
         identity: Identity,
@@ -122,18 +122,18 @@ impl BlockStore {
         for DiskConfig { disk, capacity, read_only, known_as } in disks {
             let may_create = match known_as {
                 Some(id) => Err(format!(
-                    "it has no `{MARKER}` file, though this node knew it as disk {id}; is it mounted?"
+                    "its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?"
                 )),
                 None if read_only => Err(format!("it has no `{MARKER}` file, and is configured read-only")),
                 None => Ok(new_disk_id(&env, &volumes)),
             };
             let path = disk.name();
             match identify(&*disk, &identity, may_create, known_as)? {
-                Found::Failed(reason) => {
+                DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
                     absent.push(Absent { disk, capacity, read_only, id: known_as, path, reason });
                 }
-                Found::Marked(id) => {
+                DiskProbe::Marked(id) => {
                     if let Some(first) = volumes.get(&id) {
                         return Err(OpenError::SameDisk { first: first.name.clone(), second: path, id });
                     }
@@ -198,17 +198,17 @@ impl BlockStore {
         hash: Hash,
         envelope: Bytes,
     ) -> Result<Location, BlockError> {
-        self.put_with_note(purpose, hash, envelope, Bytes::new()).await
+        self.put_with_redo(purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_for`]. A block with a note (one that is not empty) is packed, whatever its size, with the note behind
-    /// it: both are durable when this returns, and [`BlockStore::notes_from`] finds the note again.
-    pub async fn put_with_note(
+    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, with the record behind
+    /// it: both are durable when this returns, and [`BlockStore::redo_records_from`] finds the record again.
+    pub async fn put_with_redo(
         &self,
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
         let (len, max) = (envelope.len(), self.0.config.max_stored);
         if len > max {
@@ -216,7 +216,7 @@ impl BlockStore {
         }
         self.verify(hash, &envelope).await?;
         let began = self.0.env.now();
-        let put = self.put_noted(purpose, hash, envelope, note).await;
+        let put = self.put_verified_with_redo(purpose, hash, envelope, redo).await;
         if let (Some(metrics), Ok(_)) = (self.0.metrics.get(), &put) {
             metrics.bytes_written.inc_by(len as u64);
             metrics.write_duration.observe(self.0.env.now().saturating_sub(began).as_secs_f64());
@@ -320,7 +320,7 @@ impl BlockStore {
             metrics.delete_counter.inc();
         }
         let (hash, location) = (*hash, *location);
-        if location.place == Place::Plain {
+        if location.place == DiskAddress::Plain {
             return self.blocking(move || volume.remove_plain(&hash).map(drop)).await;
         }
         volume.need_deletable()?;
@@ -331,7 +331,7 @@ impl BlockStore {
         self.blocking(move || {
             let _permit = permit;
             if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
-                tracing::debug!(block = %hash, %error, "the space of a block comes back when its file is compacted");
+                tracing::debug!(block = %hash, %error, "cannot free a block's space now; compaction will reclaim it");
             }
             volume.refresh();
             Ok(())
@@ -432,16 +432,16 @@ impl BlockStore {
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
-        let room = claim_room(volume, envelope.len()).await?;
-        if self.packs(envelope.len()) || !note.is_empty() {
-            return self.put_packed(volume, purpose, (hash, envelope, note), room).await;
+        let queue_space = reserve_queue_space(volume, envelope.len()).await?;
+        if self.packs(envelope.len()) || !redo.is_empty() {
+            return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
         }
         let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
         let on = volume.clone();
         self.blocking(move || {
-            let (_room, _permit) = (room, permit);
+            let (_queue_space, _permit) = (queue_space, permit);
             on.write_plain(purpose, hash, &envelope)
         })
         .await
@@ -451,15 +451,15 @@ impl BlockStore {
         &self,
         volume: &Arc<Volume>,
         purpose: Purpose,
-        (hash, payload, note): (Hash, Bytes, Bytes),
-        room: OwnedSemaphorePermit,
+        (hash, payload, redo): (Hash, Bytes, Bytes),
+        queue_space: OwnedSemaphorePermit,
     ) -> Result<Location, BlockError> {
         let (reply, answer) = oneshot::channel();
-        let ticket = Ticket { reply, room, purpose };
+        let ticket = Ticket { reply, queue_space, purpose };
         let lead = volume.queue.lock().push(Pending {
             hash,
             payload,
-            note,
+            redo,
             cached: purpose == Purpose::Read,
             ticket,
         });
@@ -495,7 +495,7 @@ impl Drop for Leader {
 }
 
 /// Claims room for a block in the queue of a disk; waits when it is full, up to a number of waiters.
-async fn claim_room(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePermit, BlockError> {
+async fn reserve_queue_space(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePermit, BlockError> {
     struct Waiting<'a>(&'a AtomicUsize);
     impl Drop for Waiting<'_> {
         fn drop(&mut self) {
@@ -507,7 +507,7 @@ async fn claim_room(volume: &Arc<Volume>, len: usize) -> Result<OwnedSemaphorePe
         return Err(BlockError::Busy { disk: volume.name.clone() });
     }
     let _waiting = Waiting(&volume.waiting);
-    volume.room.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
+    volume.queue_space.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
 }
 
 /// A disk id that no disk in use has.

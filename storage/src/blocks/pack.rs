@@ -15,7 +15,7 @@
 use super::format::{
     HEADER, RecordHeader, SEGMENTS, SegmentHeader, aligned, record_size, segment_number, segment_path,
 };
-use super::index::{DiskId, Location, Place};
+use super::index::{DiskAddress, DiskId, Location};
 use super::plain::WriteError;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::limits::{LONG_RECORD, MAX_PACK_BATCH};
@@ -36,8 +36,8 @@ pub(super) struct PackQueue<T> {
 pub(super) struct Pending<T> {
     pub(super) hash: Hash,
     pub(super) payload: Bytes,
-    /// The write-ahead record to store after the block (`notes.rs`), or empty if there is none.
-    pub(super) note: Bytes,
+    /// The write-ahead record to store after the block (`write_ahead.rs`), or empty if there is none.
+    pub(super) redo: Bytes,
     /// Whether the block should stay in the page cache.
     pub(super) cached: bool,
     pub(super) ticket: T,
@@ -45,16 +45,16 @@ pub(super) struct Pending<T> {
 
 impl<T> Pending<T> {
     fn size(&self) -> usize {
-        let note = if self.note.is_empty() { 0 } else { record_size(self.note.len()) };
-        (record_size(self.payload.len()) + note) as usize
+        let redo = if self.redo.is_empty() { 0 } else { record_size(self.redo.len()) };
+        (record_size(self.payload.len()) + redo) as usize
     }
 }
 
 const PAGE: usize = 4096;
 /// The bytes preallocated per step while idle, and the minimum preallocated after a batch.
-const AHEAD: u64 = 4 << 20;
+const PREALLOCATION_STEP: u64 = 4 << 20;
 /// Preallocation after a batch grows with the segment up to this limit, because it costs the same syncs whatever its size.
-const MOST_AHEAD: u64 = 16 << 20;
+const MAX_PREALLOCATION_STEP: u64 = 16 << 20;
 /// The preallocated file that becomes the next segment. It is among the temporary files, which every startup removes.
 const SPARE: &str = "tmp/segment";
 /// Nothing is preallocated after a batch above this size, because its cost is dominated by the write rather than the sync.
@@ -169,40 +169,40 @@ impl PackWriter {
     }
 
     /// A position after all acknowledged records, and at or before the start of the next batch.
-    pub(super) fn end(&self) -> Place {
+    pub(super) fn end(&self) -> DiskAddress {
         let (segment, offset) = self
             .current
             .as_ref()
             .map_or((self.next, HEADER as u64), |current| (current.segment, current.tail));
         // Fits in 32 bits: see the relations in limits.rs.
-        Place::Packed { segment, offset: offset as u32 }
+        DiskAddress::Packed { segment, offset: offset as u32 }
     }
 
     /// Preallocates one step towards `most` bytes after the tail. Returns whether more may remain to do. Blocks the calling thread.
-    pub(super) fn make_room(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
+    pub(super) fn preallocate(&mut self, disk: &dyn Disk, most: u64) -> Result<bool, WriteError> {
         let mut current = match self.current.take().filter(|current| current.tail < self.segment_size) {
             Some(current) => current,
             None => self.roll(disk).map_err(WriteError::Write)?,
         };
         let end = current.tail + most.min(self.segment_size);
-        let room = end.min(self.segment_size).saturating_sub(current.filled).min(AHEAD);
-        let made = if room > 0 {
-            let (zeros, at) = (vec![0; room as usize], current.filled);
+        let len = end.min(self.segment_size).saturating_sub(current.filled).min(PREALLOCATION_STEP);
+        let made = if len > 0 {
+            let (zeros, at) = (vec![0; len as usize], current.filled);
             current.file.write_at(&zeros, at).map_err(WriteError::Write).and_then(|()| current.sync(disk))
         } else {
             Ok(())
         };
         if made.is_ok() {
-            current.filled += room;
+            current.filled += len;
         }
         self.current = Some(current);
         made?;
-        Ok(room > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
+        Ok(len > 0 || self.make_spare(disk, end.saturating_sub(self.segment_size))?)
     }
 
     /// Preallocates one more step of the spare file, up to `len` bytes. Returns whether the file grew.
     fn make_spare(&mut self, disk: &dyn Disk, len: u64) -> Result<bool, WriteError> {
-        let step = AHEAD.min(self.segment_size / 2);
+        let step = PREALLOCATION_STEP.min(self.segment_size / 2);
         if self.spare.as_ref().map_or(0, |(_, filled)| *filled) + step > len {
             return Ok(false);
         }
@@ -252,7 +252,8 @@ impl PackWriter {
         self.small = if size <= SMALL_BATCH { self.small.saturating_add(1) } else { 0 };
         let ahead = if fsync && self.small > AFTER_LARGE && end > current.filled && disk.wants_preallocation()
         {
-            self.segment_size.saturating_sub(end).min(end.clamp(AHEAD, MOST_AHEAD)) as usize
+            self.segment_size.saturating_sub(end).min(end.clamp(PREALLOCATION_STEP, MAX_PREALLOCATION_STEP))
+                as usize
         } else {
             0
         };
@@ -275,7 +276,7 @@ impl PackWriter {
 
     fn roll(&mut self, disk: &dyn Disk) -> io::Result<Current> {
         let segment = self.next;
-        self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("segment numbers are used up"))?;
+        self.next = segment.checked_add(1).ok_or_else(|| io::Error::other("no segment numbers are left"))?;
         let path = segment_path(segment);
         // The spare file may have been deleted by an external cleanup of temporary files.
         let spare = self.spare.take().map(|spare| disk.rename(SPARE, &path).map(|()| spare));
@@ -302,14 +303,14 @@ impl Current {
         let mut records =
             Records { file: &*self.file, at: self.tail, buffer: Vec::with_capacity(short + ahead) };
         // Fits in 32 bits: see the relations in limits.rs.
-        let place = |offset: u64| Place::Packed { segment: self.segment, offset: offset as u32 };
+        let place = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
         let mut locations = Vec::with_capacity(batch.len());
-        for Pending { hash, payload, note, .. } in batch {
+        for Pending { hash, payload, redo, .. } in batch {
             let of_block = place(records.end());
             locations.push(Location { disk, place: of_block, len: payload.len() as u32 });
             records.add(&RecordHeader::new(*hash, disk, of_block, payload), payload)?;
-            if !note.is_empty() {
-                records.add(&RecordHeader::of_note(*hash, disk, place(records.end()), note), note)?;
+            if !redo.is_empty() {
+                records.add(&RecordHeader::for_redo(*hash, disk, place(records.end()), redo), redo)?;
             }
         }
         records.buffer.resize(records.buffer.len() + ahead, 0);
@@ -372,7 +373,7 @@ impl Records<'_> {
 /// Frees a packed block's space by punching a hole, if the record at `location` is that block. Scans skip the hole as they skip
 /// preallocated zeros.
 pub(super) fn punch(disk: &dyn Disk, hash: &Hash, location: &Location) -> io::Result<()> {
-    let Place::Packed { segment, offset } = location.place else { return Ok(()) };
+    let DiskAddress::Packed { segment, offset } = location.place else { return Ok(()) };
     let (file, at) = (disk.open(&segment_path(segment), Access::Write)?, u64::from(offset));
     match RecordHeader::decode(&file.read_range(at, HEADER)?, location.disk, location.place) {
         Ok(header) if header.hash == *hash => file.punch_hole(at..at + record_size(header.len as usize)),

@@ -2,14 +2,14 @@
 //! disks, to find and remove segments with dead bytes, to free what no index entry names.
 //!
 //! The store does not know the index: whoever removes something here must have made sure, under the block's lock, that
-//! no entry names it, and that none is about to (`workers/compact.rs` says how).
+//! no entry names it, and that none is about to (`workers/disks/compaction.rs` says how).
 
 use super::disk_health::Health;
 use super::error::BlockError;
 use super::format::{BLOCKS, HEADER, plain_path};
 use super::index::{DiskId, Location};
 use super::usage::SegmentUsage;
-use super::{BlockStore, Notes, Purpose, Scan, ScanDepth};
+use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use std::collections::BTreeMap;
@@ -76,20 +76,20 @@ impl BlockStore {
         hash: Hash,
         envelope: Bytes,
     ) -> Result<Location, BlockError> {
-        self.put_noted(purpose, hash, envelope, Bytes::new()).await
+        self.put_verified_with_redo(purpose, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put_verified`], with a note unless that is empty.
-    pub(super) async fn put_noted(
+    /// As [`BlockStore::put_verified`], with a redo record unless that is empty.
+    pub(super) async fn put_verified_with_redo(
         &self,
         purpose: Purpose,
         hash: Hash,
         envelope: Bytes,
-        note: Bytes,
+        redo: Bytes,
     ) -> Result<Location, BlockError> {
         let mut last = None;
         for volume in self.writable(&hash).await? {
-            match self.put_on(&volume, purpose, hash, envelope.clone(), note.clone()).await {
+            match self.put_on(&volume, purpose, hash, envelope.clone(), redo.clone()).await {
                 Err(error) if error.is_of_the_disk() => last = Some(error),
                 other => return other,
             }
@@ -118,12 +118,12 @@ impl BlockStore {
     }
 
     /// Has the disks made ready for the next blocks, where that pays and nobody puts any now.
-    pub fn make_room(&self) {
+    pub fn preallocate(&self) {
         for volume in self.0.disks.read().volumes.values().cloned() {
-            if !volume.making_room.swap(true, Ordering::AcqRel) {
+            if !volume.is_preallocating.swap(true, Ordering::AcqRel) {
                 self.0.env.tasks.run_blocking(Box::new(move || {
-                    volume.make_room();
-                    volume.making_room.store(false, Ordering::Release);
+                    volume.preallocate();
+                    volume.is_preallocating.store(false, Ordering::Release);
                 }));
             }
         }
@@ -135,10 +135,10 @@ impl BlockStore {
         self.blocking(move || Ok(volume.end())).await
     }
 
-    /// The notes of a disk from a place on that [`BlockStore::end`] gave, or a block's location.
-    pub fn notes_from(&self, from: &Location) -> Result<Notes, BlockError> {
+    /// The redo records of a disk from a place on that [`BlockStore::end`] gave, or a block's location.
+    pub fn redo_records_from(&self, from: &Location) -> Result<RedoRecords, BlockError> {
         let volume = self.volume(from)?;
-        Notes::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
+        RedoRecords::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
     }
 
     /// Leaves the disks as they should lie there while the node does not run. Nothing may be put any more. Blocks its thread.

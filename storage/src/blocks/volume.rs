@@ -7,8 +7,8 @@ use super::error::BlockError;
 use super::format::{
     BLOCKS, FormatError, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path,
 };
-use super::index::{DiskId, Location, Place};
-use super::marker::{self, Identity, MARKER, MarkError};
+use super::index::{DiskAddress, DiskId, Location};
+use super::marker::{self, Identity, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, Writing, clear_tmp};
 use super::usage::Usage;
@@ -25,15 +25,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-/// Room is made where there is space for so many segments.
-const ROOM_SHARE: u64 = 16;
-/// A disk that has taken fewer batches of blocks since the start gets only so much room, in bytes.
+/// Preallocation requires free space for this many segments.
+const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
+/// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
 const LITTLE_USED: (u64, u64) = (64, 96 << 20);
 
-/// What a packed put waits for, and the room it holds in the queue.
+/// What a packed put waits for, and its share of the write queue.
 pub(super) struct Ticket {
     pub(super) reply: oneshot::Sender<Result<Location, BlockError>>,
-    pub(super) room: OwnedSemaphorePermit,
+    pub(super) queue_space: OwnedSemaphorePermit,
     pub(super) purpose: Purpose,
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Volume {
     pub(super) file_system: Option<u64>,
     /// A look at the disk is under way, and how many more were due meanwhile.
     pub(super) looking: AtomicBool,
-    pub(super) missed_looks: AtomicU32,
+    pub(super) missed_checks: AtomicU32,
     /// Tries to take the disk back into use since it was gone.
     pub(super) revivals: AtomicU32,
     pub(super) config: Arc<BlockConfig>,
@@ -59,23 +59,23 @@ pub(super) struct Volume {
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
     packer: Mutex<PackWriter>,
-    /// Batches packed, and how many there were when room was made last.
+    /// Batches packed, and how many there were at the last preallocation.
     batches: AtomicU64,
     seen: AtomicU64,
-    /// Room is being made.
-    pub(super) making_room: AtomicBool,
+    /// Whether a preallocation is running.
+    pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
     pub(super) corrupt: AtomicU64,
     /// Permits for reads, for writes of large blocks, and for bytes waiting to be written. They are held by the
     /// work itself, not by who waits for it: a caller that gave up does not free a thread that hangs in the disk.
     pub(super) reads: Arc<Semaphore>,
     pub(super) writes: Arc<Semaphore>,
-    pub(super) room: Arc<Semaphore>,
+    pub(super) queue_space: Arc<Semaphore>,
     pub(super) waiting: AtomicUsize,
 }
 
 impl Volume {
-    /// Opens a data directory that is marked as `id`. A disk that fails here is set aside, not refused.
+    /// Opens a data directory that is marked as `id`. A disk that fails here is taken offline, not refused.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         id: DiskId,
@@ -95,7 +95,7 @@ impl Volume {
                 .and_then(|()| clear_tmp(&*disk))
                 .and_then(|()| packer.resume(&*disk, fsync));
             if let Err(error) = ready {
-                note(&name, &mut monitor, Event::WriteFailed(&error));
+                record_event(&name, &mut monitor, Event::WriteFailed(&error));
             }
         }
         let mut usage = Usage::default();
@@ -103,7 +103,7 @@ impl Volume {
             let len = disk.open(&segment_path(segment), Access::Read).and_then(|file| file.len());
             match len {
                 Ok(len) => usage.set_file_bytes(segment, len),
-                Err(error) => note(&name, &mut monitor, Event::ReadFailed(&error)),
+                Err(error) => record_event(&name, &mut monitor, Event::ReadFailed(&error)),
             }
         }
         let total = disk.space().map_or(0, |space| space.total);
@@ -117,7 +117,7 @@ impl Volume {
             identity,
             file_system,
             looking: AtomicBool::new(false),
-            missed_looks: AtomicU32::new(0),
+            missed_checks: AtomicU32::new(0),
             revivals: AtomicU32::new(0),
             monitor: Mutex::new(monitor),
             usage: Mutex::new(usage),
@@ -128,12 +128,12 @@ impl Volume {
             packer: Mutex::new(packer),
             batches: AtomicU64::new(0),
             seen: AtomicU64::new(u64::MAX),
-            making_room: AtomicBool::new(false),
+            is_preallocating: AtomicBool::new(false),
             plain: PlainWriter::default(),
             corrupt: AtomicU64::new(0),
             reads: Arc::new(Semaphore::new(config.reads_per_disk)),
             writes: Arc::new(Semaphore::new(config.writes_per_disk)),
-            room: Arc::new(Semaphore::new(config.write_queue)),
+            queue_space: Arc::new(Semaphore::new(config.write_queue)),
             waiting: AtomicUsize::new(0),
             disk,
             config,
@@ -149,7 +149,11 @@ impl Volume {
             Err(error) => {
                 let reason = format!("its directories cannot be listed: {error}");
                 let missing = error.kind() == io::ErrorKind::NotFound;
-                note(name, monitor, if missing { Event::Gone(reason) } else { Event::Unusable(reason) });
+                record_event(
+                    name,
+                    monitor,
+                    if missing { Event::Gone(reason) } else { Event::Unusable(reason) },
+                );
                 Vec::new()
             }
         }
@@ -181,28 +185,28 @@ impl Volume {
     fn find_fault(&self) -> io::Result<Option<String>> {
         match marker::read(&*self.disk, &self.identity) {
             Ok(Some(id)) if id == self.id => {}
-            Ok(Some(other)) => return Ok(Some(format!("disk {other} is in its place"))),
+            Ok(Some(other)) => return Ok(Some(format!("disk {other} is mounted in its place"))),
             Ok(None) => {
                 let text =
-                    "its marker is gone: the directory was deleted, or the disk is not mounted any more";
+                    "its marker file is missing: the directory was deleted, or the disk is no longer mounted";
                 return Ok(Some(text.into()));
             }
-            Err(MarkError::Damaged(reason)) => {
+            Err(MarkerFault::Damaged(reason)) => {
                 tracing::error!(
                     disk = self.name,
                     reason,
-                    "the marker of a data disk is damaged; writing it anew"
+                    "the marker file of a data disk is corrupt; rewriting it"
                 );
                 if !self.read_only && marker::write(&*self.disk, &self.identity, self.id).is_err() {
-                    return Err(io::Error::other("its marker is damaged and can't be written anew"));
+                    return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
             }
-            Err(MarkError::Failed(reason)) => return Err(io::Error::other(reason)),
-            Err(MarkError::Refused(error)) => return Ok(Some(error.to_string())),
+            Err(MarkerFault::Failed(reason)) => return Err(io::Error::other(reason)),
+            Err(MarkerFault::Refused(error)) => return Ok(Some(error.to_string())),
         }
         for dir in [SEGMENTS, BLOCKS, TMP] {
             if !self.disk.exists(dir)? {
-                return Ok(Some(format!("its directory `{dir}` is gone")));
+                return Ok(Some(format!("its directory `{dir}` is missing")));
             }
         }
         // Who goes on writing to an open file without a name loses all of it.
@@ -217,7 +221,7 @@ impl Volume {
 
     /// Takes an event in and reports a change of state, once.
     pub(super) fn event(&self, event: Event<'_>) {
-        note(&self.name, &mut self.monitor.lock(), event);
+        record_event(&self.name, &mut self.monitor.lock(), event);
     }
 
     /// Space left for blocks: what the file system has above the reserve, and the capacity allows.
@@ -250,7 +254,7 @@ impl Volume {
             WriteError::Write(error) => {
                 match error.kind() {
                     io::ErrorKind::NotFound => {
-                        self.event(Event::Gone(format!("a directory is gone: {error}")));
+                        self.event(Event::Gone(format!("a directory is missing: {error}")));
                     }
                     _ => self.event(Event::WriteFailed(error)),
                 }
@@ -304,7 +308,7 @@ impl Volume {
             match self.need_writable(pending.ticket.purpose) {
                 Ok(()) => allowed.push(pending),
                 Err(error) => {
-                    drop(pending.ticket.room);
+                    drop(pending.ticket.queue_space);
                     let _ = pending.ticket.reply.send(Err(error));
                 }
             }
@@ -327,7 +331,7 @@ impl Volume {
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
                     self.usage.lock().add(&location);
-                    drop(ticket.room);
+                    drop(ticket.queue_space);
                     if ticket.reply.send(Ok(location)).is_err() {
                         // The caller gave up: the block will never be in the index, it is dead.
                         self.usage.lock().remove(&location);
@@ -336,14 +340,14 @@ impl Volume {
             }
             Err(error) => {
                 for Pending { ticket, .. } in batch {
-                    drop(ticket.room);
+                    drop(ticket.queue_space);
                     let _ = ticket.reply.send(Err(error.clone()));
                 }
             }
         }
     }
 
-    /// After a write: an error if the disk was set aside meanwhile. Full is no reason to doubt.
+    /// After a write: an error if the disk was taken offline meanwhile. Full is no reason to doubt.
     fn need_trust(&self) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy | Health::Full => Ok(()),
@@ -354,8 +358,8 @@ impl Volume {
     /// The block's envelope, checked.
     pub(super) fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let read = match location.place {
-            Place::Plain => self.read_plain(hash),
-            Place::Packed { segment, offset } => self.read_packed(location, segment, offset),
+            DiskAddress::Plain => self.read_plain(hash),
+            DiskAddress::Packed { segment, offset } => self.read_packed(location, segment, offset),
         };
         match read {
             Ok(bytes) => {
@@ -379,13 +383,13 @@ impl Volume {
         location: &Location,
     ) -> Result<Option<(String, u64, RecordHeader)>, BlockError> {
         let (path, at) = match location.place {
-            Place::Plain => (plain_path(hash).1, 0),
-            Place::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
+            DiskAddress::Plain => (plain_path(hash).1, 0),
+            DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
         };
         let Some(name) = self.disk.file_name(&path) else { return Ok(None) };
         let file = match location.place {
-            Place::Plain => self.disk.open(&path, Access::Read),
-            Place::Packed { segment, .. } => self.segment(segment),
+            DiskAddress::Plain => self.disk.open(&path, Access::Read),
+            DiskAddress::Packed { segment, .. } => self.segment(segment),
         };
         let mut header = [0; HEADER];
         let read = file.and_then(|file| file.read_at(&mut header, at));
@@ -399,14 +403,14 @@ impl Volume {
 
     /// As `read`, for a packed block whose bytes are in memory and whose segment is open; never blocks.
     pub(super) fn read_cached(&self, hash: &Hash, location: &Location) -> Option<Result<Bytes, BlockError>> {
-        let Place::Packed { segment, offset } = location.place else { return None };
+        let DiskAddress::Packed { segment, offset } = location.place else { return None };
         let file = self.segments.lock().get(&segment).cloned()?;
         let mut bytes = vec![0; HEADER + location.len as usize];
         file.read_cached_at(&mut bytes, u64::from(offset)).filter(|read| *read == bytes.len())?;
         Some(self.check(hash, location.place, bytes))
     }
 
-    fn check(&self, hash: &Hash, place: Place, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
+    fn check(&self, hash: &Hash, place: DiskAddress, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
         match check_record(&bytes, hash, self.id, place) {
             Ok(end) => Ok(Bytes::from(bytes).slice(HEADER..end)),
             Err(reason) => Err(self.corrupt(hash, reason)),
@@ -466,18 +470,18 @@ impl Volume {
         self.packer.lock().current()
     }
 
-    /// Makes room for the next blocks on a disk that wants it, as long as nobody puts any.
-    pub(super) fn make_room(&self) {
+    /// Preallocates space for the next blocks while the disk is idle, if the disk benefits from it.
+    pub(super) fn preallocate(&self) {
         let batches = self.batches.load(Ordering::Relaxed);
         let is_idle = self.seen.swap(batches, Ordering::Relaxed) == batches;
-        let least = self.config.segment_size.saturating_mul(ROOM_SHARE);
+        let least = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
         let has_space = || self.refresh().is_some_and(|(_, available)| available >= least);
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
         let most = if batches < LITTLE_USED.0 { LITTLE_USED.1 } else { u64::MAX };
         while self.health() == Health::Healthy && !self.queue.lock().is_busy() && has_space() {
-            match self.packer.lock().make_room(&*self.disk, most) {
+            match self.packer.lock().preallocate(&*self.disk, most) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => return drop(self.write_failed(&error)),
@@ -495,7 +499,7 @@ impl Volume {
         if self.health().takes_deletions()
             && let Err(error) = self.packer.lock().cut(&*self.disk)
         {
-            tracing::debug!(disk = self.name, %error, "the last file of packed blocks keeps some room behind them");
+            tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
         }
     }
 
@@ -522,8 +526,8 @@ impl Volume {
     /// Whether the file of a location is there and long enough; its bytes are not read.
     pub(super) fn is_present(&self, hash: &Hash, location: &Location) -> io::Result<bool> {
         match location.place {
-            Place::Plain => self.disk.exists(&plain_path(hash).1),
-            Place::Packed { segment, offset } => {
+            DiskAddress::Plain => self.disk.exists(&plain_path(hash).1),
+            DiskAddress::Packed { segment, offset } => {
                 let end = u64::from(offset) + (HEADER + location.len as usize) as u64;
                 let fits = self.usage.lock().file_bytes_of(segment).is_some_and(|bytes| end <= bytes);
                 if !fits || (location.len as usize) < self.config.punch_from {
@@ -540,17 +544,17 @@ impl Volume {
 }
 
 /// Applies an event and logs a change of state: the one place where a disk's trouble is reported.
-fn note(name: &str, monitor: &mut Monitor, event: Event<'_>) {
+fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
     match monitor.apply(event) {
-        Some(Health::Healthy) => tracing::info!(disk = name, "data disk takes writes again"),
-        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk takes no new blocks"),
+        Some(Health::Healthy) => tracing::info!(disk = name, "data disk is writable again"),
+        Some(state @ Health::Full) => tracing::warn!(disk = name, %state, "data disk accepts no new blocks"),
         Some(state) => tracing::error!(disk = name, %state, "data disk is offline"),
         None => {}
     }
 }
 
 /// A data directory as found when the store is opened.
-pub(super) enum Found {
+pub(super) enum DiskProbe {
     Marked(DiskId),
     /// It cannot be used; the reason.
     Failed(String),
@@ -562,30 +566,32 @@ pub(super) fn identify(
     identity: &Identity,
     may_create: Result<DiskId, String>,
     known_as: Option<DiskId>,
-) -> Result<Found, super::error::OpenError> {
+) -> Result<DiskProbe, super::error::OpenError> {
     let marked = marker::read(disk, identity).and_then(|found| match (found, may_create) {
         (Some(id), _) => Ok(id),
-        (None, Err(reason)) => Err(MarkError::Failed(reason)),
+        (None, Err(reason)) => Err(MarkerFault::Failed(reason)),
         (None, Ok(id)) => marker::create(disk, identity, id).map(|()| id),
     });
     match marked {
-        Ok(id) => Ok(Found::Marked(id)),
-        Err(MarkError::Damaged(reason)) => match known_as {
+        Ok(id) => Ok(DiskProbe::Marked(id)),
+        Err(MarkerFault::Damaged(reason)) => match known_as {
             // It is the disk that this node knows by that path. Were it another one, none of its records would check out.
             Some(id) => {
                 tracing::error!(
                     disk = disk.name(),
                     reason,
-                    "the marker of a data disk is damaged; writing it anew"
+                    "the marker file of a data disk is corrupt; rewriting it"
                 );
                 Ok(match marker::write(disk, identity, id) {
-                    Ok(()) => Found::Marked(id),
-                    Err(_) => Found::Failed(format!("its `{MARKER}` file is damaged: {reason}; restore it")),
+                    Ok(()) => DiskProbe::Marked(id),
+                    Err(_) => {
+                        DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))
+                    }
                 })
             }
-            None => Ok(Found::Failed(format!("its `{MARKER}` file is damaged: {reason}; restore it"))),
+            None => Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
         },
-        Err(MarkError::Failed(reason)) => Ok(Found::Failed(reason)),
-        Err(MarkError::Refused(error)) => Err(error),
+        Err(MarkerFault::Failed(reason)) => Ok(DiskProbe::Failed(reason)),
+        Err(MarkerFault::Refused(error)) => Err(error),
     }
 }

@@ -9,10 +9,10 @@
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
-use super::marker::{self, MarkError};
+use super::marker::{self, MarkerFault};
 use super::volume::Volume;
-use super::{Absent, BlockStore, Inner, Noted, Notes, new_disk_id};
-use crate::limits::HANGING_LOOKS;
+use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
+use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::io;
@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long to wait for the disks to be looked at; a slow one goes on by itself.
-const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A disk that was not there at the start and is now, but not yet in use.
 #[derive(Clone)]
@@ -32,9 +32,9 @@ impl Returned {
         self.0.id
     }
 
-    /// Its notes from a place on. Blocks its thread.
-    pub fn notes_from(&self, from: &Location) -> io::Result<Vec<Noted>> {
-        Notes::new(&self.0, from.place)?.collect()
+    /// Reads the disk's redo records, starting at `from`. Blocks its thread.
+    pub fn redo_records_from(&self, from: &Location) -> io::Result<Vec<StoredRedo>> {
+        RedoRecords::new(&self.0, from.place)?.collect()
     }
 }
 
@@ -44,7 +44,7 @@ impl BlockStore {
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
         let looks = join_all(volumes.into_iter().map(|volume| self.look(volume)));
-        match tokio::time::timeout(LOOK_PATIENCE, looks).await {
+        match tokio::time::timeout(CHECK_TIMEOUT, looks).await {
             Ok(looks) => looks.into_iter().collect(),
             Err(_) => Ok(()),
         }
@@ -53,14 +53,14 @@ impl BlockStore {
     async fn look(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
         if volume.looking.swap(true, Ordering::Relaxed) {
             // Counted in looks, not in time: a process that was stopped for an hour has not waited for its disks.
-            if volume.missed_looks.fetch_add(1, Ordering::Relaxed) + 1 >= HANGING_LOOKS {
+            if volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS {
                 volume.event(Event::Hangs);
             }
             return Ok(());
         }
         self.blocking(move || {
             volume.look();
-            volume.missed_looks.store(0, Ordering::Relaxed);
+            volume.missed_checks.store(0, Ordering::Relaxed);
             volume.looking.store(false, Ordering::Relaxed);
             volume.event(Event::Answers);
             Ok(())
@@ -155,31 +155,24 @@ impl Inner {
                 if !old.read_only {
                     marker::make_dirs(disk).ok()?;
                 }
-                tracing::error!(disk = old.name, %id, "a data disk that was gone, or parts of it, is used again; \
-                    its blocks are checked");
+                tracing::error!(disk = old.name, %id, "a data disk that was wholly or partly missing is back in use; checking its blocks");
                 id
             }
             Ok(Some(id)) if !self.disks.read().volumes.contains_key(&id) => {
-                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is \
-                    mounted where one was gone; it is used");
+                tracing::error!(disk = old.name, was = %old.id, now = %id, "another data disk of this node is mounted in place of a missing one; using it");
                 id
             }
             Ok(None) if !old.read_only && same_file_system(old) => {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {
                     let reason = match error {
-                        MarkError::Refused(error) => error.to_string(),
-                        MarkError::Failed(reason) | MarkError::Damaged(reason) => reason,
+                        MarkerFault::Refused(error) => error.to_string(),
+                        MarkerFault::Failed(reason) | MarkerFault::Damaged(reason) => reason,
                     };
-                    tracing::debug!(
-                        disk = old.name,
-                        reason,
-                        "a deleted data directory can't be made anew yet"
-                    );
+                    tracing::debug!(disk = old.name, reason, "cannot recreate a deleted data directory yet");
                     return None;
                 }
-                tracing::error!(disk = old.name, was = %old.id, now = %id, "a data directory was deleted; it is made \
-                    anew, empty, and its blocks are fetched from other nodes");
+                tracing::error!(disk = old.name, was = %old.id, now = %id, "a data directory was deleted; recreating it and fetching its blocks from other nodes");
                 id
             }
             _ => return None,
@@ -199,7 +192,7 @@ impl Inner {
         if !volume.health().takes_reads() {
             return None;
         }
-        tracing::info!(disk = absent.path, %id, "a data disk is there again");
+        tracing::info!(disk = absent.path, %id, "a data disk is back online");
         Some(volume)
     }
 

@@ -123,7 +123,7 @@ pub struct FjallEngine {
     /// Above it, journals are looked after.
     journal_bytes: u64,
     /// Exists when a write failed: the next start must not trust what it reads.
-    failed_mark: PathBuf,
+    failure_flag: PathBuf,
     poisoned: AtomicBool,
     /// Whether there are batches that were not synced.
     unsynced: AtomicBool,
@@ -142,7 +142,7 @@ impl FjallEngine {
         let engine = Self::open_unclaimed(config)?;
         format::claim(&engine, identity)?;
         for space in format::vanished(&engine, &engine.made)? {
-            format::doubt(&engine, &format!("the tables of `{}` are gone", space.name()))?;
+            format::doubt(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
                 let mut unmark = Batch::new();
                 unmark.delete(Space::Node, format::INDEX_KEY);
@@ -152,10 +152,10 @@ impl FjallEngine {
         if let Some(damage) = &engine.damage {
             format::doubt(&engine, damage)?;
         }
-        let failed = io_error("looking for a mark");
-        if engine.failed_mark.try_exists().map_err(&failed)? {
+        let failed = io_error("checking for an earlier write failure");
+        if engine.failure_flag.try_exists().map_err(&failed)? {
             format::doubt(&engine, "a write failed before the last start")?;
-            std::fs::remove_file(&engine.failed_mark).map_err(&failed)?;
+            std::fs::remove_file(&engine.failure_flag).map_err(&failed)?;
         }
         Ok(engine)
     }
@@ -190,7 +190,7 @@ impl FjallEngine {
         }
         let (poisoned, unsynced) = (AtomicBool::new(false), AtomicBool::new(false));
         let (writing, before) = (Mutex::default(), RwLock::default());
-        let (spaces, failed_mark) = (Arc::new(spaces), config.path.with_extension("failed"));
+        let (spaces, failure_flag) = (Arc::new(spaces), config.path.with_extension("failed"));
         let journal_bytes = config.journal_bytes.max(MIN_JOURNAL);
         let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
@@ -201,7 +201,7 @@ impl FjallEngine {
             made,
             damage,
             journal_bytes,
-            failed_mark,
+            failure_flag,
             poisoned,
             unsynced,
             writing,
@@ -222,9 +222,9 @@ impl FjallEngine {
         let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !says_no.contains(&e.kind()));
         if !self.poisoned.swap(true, Ordering::AcqRel)
             && is_in_doubt
-            && let Err(error) = std::fs::write(&self.failed_mark, doing)
+            && let Err(error) = std::fs::write(&self.failure_flag, doing)
         {
-            tracing::error!(%error, path = %self.failed_mark.display(), "can't note that a write failed");
+            tracing::error!(%error, path = %self.failure_flag.display(), "cannot record that a write failed");
         }
         engine_error(doing, error)
     }

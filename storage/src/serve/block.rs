@@ -1,6 +1,6 @@
 //! Blocks: a put writes the bytes, then commits reference and index entry together; a get checks what it reads.
 //!
-//! Packed blocks take a note of the rows along, so that one sync does for both (`notes.rs`).
+//! A packed block is written with a redo record of its rows, so that one sync makes both durable (`write_ahead.rs`).
 //!
 //! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
@@ -11,8 +11,8 @@ use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
-use crate::notes::Note;
-use crate::workers::read_ahead;
+use crate::workers::repair::read_ahead;
+use crate::write_ahead::RedoRecord;
 use bytes::Bytes;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
@@ -92,9 +92,9 @@ impl Service {
         object: Option<WriteRows>,
         envelope: Bytes,
     ) -> Result<Vec<RowOutcome>, RpcError> {
-        let mut taking = self.node.blocks.notes.begin();
+        let mut guard = self.node.blocks.checkpoints.begin();
         let _shared = self.node.blocks.locks.of(&block).read().await;
-        let takes_note = self.node.blocks.store.syncs()
+        let writes_redo = self.node.blocks.store.syncs()
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
         let mut write = object.unwrap_or(WriteRows { mode: WriteMode::Merge, rows: Vec::with_capacity(1) });
         let rows = write.rows.len();
@@ -112,20 +112,20 @@ impl Service {
             _ => {
                 let stray = put.insert(self.background.block_work.watch_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
-                let note = Note { epoch, write };
-                let encoded = if takes_note { codec::encode(&note).into() } else { Bytes::new() };
-                let written = self.node.blocks.store.put_with_note(purpose, block, envelope, encoded).await;
+                let redo = RedoRecord { epoch, write };
+                let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
+                let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
                 stray.lies_at(location);
                 replaced = before;
-                let job = Job::block(note.write, index_entry(block, &location));
-                if takes_note { taking.job(&location, job) } else { job }
+                let job = Job::block(redo.write, index_entry(block, &location));
+                if writes_redo { guard.job(&location, job) } else { job }
             }
         };
         let mut done = self.node.rows.submit_at(epoch, job).await?;
         refuse_deleted(&done.refused)?;
         if done.is_written() {
-            taking.committed();
+            guard.committed();
             if let Some(stray) = put {
                 stray.committed();
             }
@@ -183,18 +183,23 @@ impl Service {
 
     pub(super) async fn find_block(&self, request: Request<FindBlock>) -> Answer {
         let block = request.message.block;
-        let none = || RpcError::remote(RemoteCode::NotFound, format!("no block {block} here"));
+        let none =
+            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
         let location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
         let found = self.node.blocks.store.find(&block, &location).await?;
         let Some((file, at, len, crc)) = found else {
-            return Err(RpcError::remote(RemoteCode::Unsupported, "the block can only be asked for"));
+            return Err(RpcError::remote(
+                RemoteCode::Unsupported,
+                "the block cannot be read directly from disk; request it by RPC",
+            ));
         };
         reply(&FoundBlock { file, at, len, crc })
     }
 
     /// The envelope of a block, whole as it was stored.
     async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
-        let none = || RpcError::remote(RemoteCode::NotFound, format!("no block {block} here"));
+        let none =
+            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
         let mut location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
@@ -209,7 +214,7 @@ impl Service {
             Ok(envelope) => Ok(envelope),
             Err(error) => {
                 if error.is_lost_copy() || !self.node.blocks.store.is_readable(&location) {
-                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching another");
+                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
                     self.background.check_blocks(&[block]).await?;
                 }
                 Err(error.into())
@@ -266,8 +271,8 @@ async fn pass_on(
             return;
         };
         let pause = PASS_AGAIN.wait(tries);
-        if !error.is_passing() || left <= pause {
-            tracing::debug!(block = %put.block, node = %node.short(), %error, "not passed on");
+        if !error.is_transient() || left <= pause {
+            tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;
         }
         tokio::time::sleep(pause).await;
@@ -280,7 +285,9 @@ fn refuse_deleted(refused: &[Hash]) -> Result<(), RpcError> {
         None => Ok(()),
         Some(block) => Err(RpcError::remote(
             RemoteCode::Conflict,
-            format!("the reference to block {block} was deleted: its version was given up as abandoned"),
+            format!(
+                "the reference to block {block} was deleted: its version was garbage collected as abandoned"
+            ),
         )),
     }
 }

@@ -3,7 +3,8 @@
 use super::{Answer, Request, Service, reply};
 use crate::blocks::Location;
 use crate::meta::Space;
-use crate::workers::{Slot, WorkerError, repairs, resync, scrub};
+use crate::workers::repair::{on_demand, resync, scrub};
+use crate::workers::{Slot, WorkerError};
 use hayloft_common::codec;
 use hayloft_common::schema::{BlockRefRow, Row as _, TableId};
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -39,7 +40,7 @@ impl Service {
     ) -> Answer {
         let SetVariable { name, value } = request;
         let number = value.trim().parse::<u32>().map_err(|_| {
-            RpcError::bad_request(format!("{value:?} is not a number: {name} takes a whole number from 0 on"))
+            RpcError::bad_request(format!("{value:?} is not a number: {name} must be a non-negative integer"))
         });
         if let Some(slot) = name
             .strip_suffix(TRANQUILITY)
@@ -48,10 +49,10 @@ impl Service {
             slot.set_tranquility(number?);
         } else {
             let known = self.all_variables().await?.values;
-            let what = if known.contains_key(&name) { "can only be read" } else { "is not known" };
+            let what = if known.contains_key(&name) { "is read-only" } else { "does not exist" };
             let settable: Vec<String> =
                 known.into_keys().filter(|name| name.ends_with(TRANQUILITY)).collect();
-            let text = format!("the variable {name} {what}; these can be set: {}", settable.join(", "));
+            let text = format!("the variable {name} {what}; writable variables: {}", settable.join(", "));
             return Err(RpcError::bad_request(text));
         }
         reply(&self.all_variables().await?)
@@ -71,7 +72,7 @@ impl Service {
         &self,
         Request { message: request, .. }: Request<LaunchRepair>,
     ) -> Answer {
-        repairs::start(&self.background, request.repair).await.map_err(|e| worker_error(&e))?;
+        on_demand::start(&self.background, request.repair).await.map_err(|e| worker_error(&e))?;
         reply(&())
     }
 
@@ -139,7 +140,7 @@ impl Service {
 
     pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> Answer {
         let Some(snapshots) = self.background.snapshots.clone() else {
-            return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no place for snapshots"));
+            return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no snapshot directory"));
         };
         let taken = snapshots.take(&self.node.env, &self.node.rows.engine).await;
         reply(&taken.map_err(|e| RpcError::remote(RemoteCode::Io, e.to_string()))?)

@@ -1,6 +1,6 @@
 //! Conditional writes on this replica: both phases, and what becomes of promises (`promise.rs`).
 //!
-//! A promise is removed when nobody needs it any more (`workers::promises` finds those; the commit queue looks again before it
+//! A promise is removed when nobody needs it any more (`workers::gc::promises` finds those; the commit queue looks again before it
 //! removes one): what is stored of the row must refuse all that the promise refuses.
 
 use super::apply::How;
@@ -10,7 +10,7 @@ use super::stored::{self, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, with_row};
 use crate::meta::{Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::{AcceptReply, Forget, Governed, Lineage, Prepared, Stamped as _, Standing};
+use hayloft_common::cas::{AcceptReply, CasRow, Forget, Lineage, Prepared, RowStamp, Stamped as _};
 use hayloft_common::codec;
 use hayloft_common::schema::{AliasRow, FloorRow, ObjectRow, Row as _, RowError, TableId};
 use hayloft_common::stamp::Stamp;
@@ -20,8 +20,8 @@ use serde_bytes::ByteBuf;
 
 /// What is stored of a row.
 struct Held {
-    row: Option<Governed>,
-    standing: Standing,
+    row: Option<CasRow>,
+    row_stamp: RowStamp,
     direct: bool,
 }
 
@@ -30,21 +30,21 @@ impl Tables {
         fn row<R: React>(
             overlay: &Overlay<'_>,
             key: &RowKey,
-            wrap: impl Fn(R) -> Governed,
-        ) -> Result<Option<(Governed, Stored)>, TablesError> {
+            wrap: impl Fn(R) -> CasRow,
+        ) -> Result<Option<(CasRow, Stored)>, TablesError> {
             Ok(stored::load::<R>(overlay, key.as_bytes())?.map(|(row, stored)| (wrap(row), stored)))
         }
         let key = self.key(&ask.partition_key, &ask.sort_key);
         let found = match ask.table {
-            TableId::Object => row::<ObjectRow>(overlay, &key, Governed::Object)?,
-            TableId::Alias => row::<AliasRow>(overlay, &key, Governed::Alias)?,
-            other => return Err(TablesError::NotGoverned(other)),
+            TableId::Object => row::<ObjectRow>(overlay, &key, CasRow::Object)?,
+            TableId::Alias => row::<AliasRow>(overlay, &key, CasRow::Alias)?,
+            other => return Err(TablesError::NotCasTable(other)),
         };
         let held = if let Some((row, stored)) = found {
-            Held { standing: Standing::Row(row.stamp()), direct: stored.direct, row: Some(row) }
+            Held { row_stamp: RowStamp::Row(row.stamp()), direct: stored.direct, row: Some(row) }
         } else {
             let floor = self.floor(overlay, ask.table, &ask.partition_key)?.unwrap_or(Stamp::ZERO);
-            Held { row: None, standing: Standing::Absent { floor }, direct: false }
+            Held { row: None, row_stamp: RowStamp::Absent { floor }, direct: false }
         };
         Ok((key, held))
     }
@@ -59,26 +59,27 @@ impl Tables {
         let key = promise_key(ask.row.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
         let fails = !ask.wanted.is_met(held.row.as_ref());
-        let reply = acceptor.prepare(ask.ballot, held.standing, held.direct, fails);
-        let floor = match held.standing {
-            Standing::Absent { floor } => floor,
-            Standing::Row(_) => Stamp::ZERO,
+        let reply = acceptor.prepare(ask.ballot, held.row_stamp, held.direct, fails);
+        let floor = match held.row_stamp {
+            RowStamp::Absent { floor } => floor,
+            RowStamp::Row(_) => Stamp::ZERO,
         };
         if matches!(reply, Prepared::Refused { .. }) {
             let lineage = Lineage::default();
-            return Ok(PrepareRowReply { reply, row: None, floor, lineage, along: Vec::new() });
+            return Ok(PrepareRowReply { reply, row: None, floor, lineage, companion_rows: Vec::new() });
         }
         if matches!(reply, Prepared::Promised { .. }) {
             save(overlay, key, &acceptor);
         }
-        let mut along = Vec::new();
-        for sort_key in acceptor.along(held.standing.stamp()) {
+        let mut companion_rows = Vec::new();
+        for sort_key in acceptor.companion_keys(held.row_stamp.stamp()) {
             let key = self.key(&ask.row.partition_key, sort_key);
             let row = stored::load::<ObjectRow>(&*overlay, key.as_bytes())?;
-            along.extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
+            companion_rows
+                .extend(row.map(|(row, _)| RowBytes { table: TableId::Object, bytes: codec::encode(&row) }));
         }
         let row = held.row.map(|row| ByteBuf::from(row.encode()));
-        Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), along })
+        Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), companion_rows })
     }
 
     /// Second phase. After an error, or a refusal, the caller discards the request.
@@ -90,8 +91,8 @@ impl Tables {
     ) -> Result<AcceptReply, TablesError> {
         let AcceptRow { ballot, base, lineage, rows } = accept;
         let (first, others) = rows.split_first().ok_or(TablesError::NotOfBallot)?;
-        let row = Governed::decode(first.table, &first.bytes).map_err(RowError::from)?;
-        let row = row.ok_or(TablesError::NotGoverned(first.table))?;
+        let row = CasRow::decode(first.table, &first.bytes).map_err(RowError::from)?;
+        let row = row.ok_or(TablesError::NotCasTable(first.table))?;
         if row.stamp() != *ballot {
             return Err(TablesError::NotOfBallot);
         }
@@ -100,16 +101,16 @@ impl Tables {
         let (key, held) = self.held(overlay, &ask)?;
         let key = promise_key(first.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        let reply = acceptor.accept(*ballot, *base, lineage, held.standing);
+        let reply = acceptor.accept(*ballot, *base, lineage, held.row_stamp);
         if reply != AcceptReply::Accepted {
             return Ok(reply);
         }
-        let mut along = Vec::new();
+        let mut companion_rows = Vec::new();
         for other in others {
-            along.extend(self.take_along(overlay, other, *ballot, now_ms)?);
+            companion_rows.extend(self.apply_companion(overlay, other, *ballot, now_ms)?);
         }
-        acceptor.note_along(*ballot, along);
-        if held.standing != Standing::Row(*ballot) {
+        acceptor.record_companions(*ballot, companion_rows);
+        if held.row_stamp != RowStamp::Row(*ballot) {
             match first.table {
                 TableId::Object => self.apply_row::<ObjectRow>(overlay, How::Accept, &first.bytes, now_ms)?,
                 _ => self.apply_row::<AliasRow>(overlay, How::Accept, &first.bytes, now_ms)?,
@@ -120,7 +121,7 @@ impl Tables {
     }
 
     /// Takes a row that comes along with an accept, perhaps since an earlier try. The sort key, if it is an object's.
-    fn take_along(
+    fn apply_companion(
         self,
         overlay: &mut Overlay<'_>,
         row: &RowBytes,
@@ -153,7 +154,7 @@ impl Tables {
         }
         let key = promise_key(TableId::Object, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        acceptor.note_along(marker.stamp, vec![marker.sort_key()]);
+        acceptor.record_companions(marker.stamp, vec![marker.sort_key()]);
         save(overlay, key, &acceptor);
         Ok(None)
     }
@@ -192,7 +193,7 @@ impl Tables {
         let Some(stored) = overlay.get(Space::Promise, key)? else { return Ok(true) };
         let Some(ask) = row_of(key).filter(|_| stored == value) else { return Ok(false) };
         let (_, held) = self.held(overlay, &ask)?;
-        match read(&stored)?.forget(held.standing) {
+        match read(&stored)?.forget(held.row_stamp) {
             Forget::Keep => return Ok(false),
             // A floor in the future would make plain writes of all rows go above it.
             Forget::WithFloor(stamp) if stamp.micros / 1000 > now_ms => return Ok(false),
@@ -217,5 +218,5 @@ pub fn unsettled(
     let Some(ask) = row_of(key) else { return Ok(None) };
     let overlay = Overlay::new(view);
     let (_, held) = tables.held(&overlay, &ask)?;
-    Ok((read(value)?.forget(held.standing) == Forget::Keep).then_some(ask))
+    Ok((read(value)?.forget(held.row_stamp) == Forget::Keep).then_some(ask))
 }

@@ -8,7 +8,7 @@
 use super::{Overlay, RowKey, TablesError};
 use crate::meta::{MetaError, Space, View};
 use bytes::Bytes;
-use hayloft_common::cas::governs;
+use hayloft_common::cas::supports_cas;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
 
@@ -60,7 +60,7 @@ pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Part
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
-    let flags = flags | if direct && governs(R::TABLE) { DIRECT } else { 0 };
+    let flags = flags | if direct && supports_cas(R::TABLE) { DIRECT } else { 0 };
     let mut value = Vec::with_capacity(HEAD + bytes.len());
     value.extend_from_slice(&hash.to_le_bytes());
     value.push(flags);
@@ -72,7 +72,7 @@ impl Stored {
     /// Reads the head of a stored value.
     pub fn parse(table: TableId, key: &[u8], value: &Bytes) -> Result<Self, TablesError> {
         let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH>(), value.get(HASH)) else {
-            return Err(TablesError::damaged(table, key, "shorter than its head"));
+            return Err(TablesError::damaged(table, key, "it is shorter than its header"));
         };
         Ok(Self {
             hash: u128::from_le_bytes(*hash),
@@ -93,9 +93,9 @@ impl Stored {
         let mut row: R = self.decode_short(key)?;
         if self.has_detail {
             let detail =
-                detail.ok_or_else(|| TablesError::damaged(R::TABLE, key, "its detail is missing"))?;
+                detail.ok_or_else(|| TablesError::damaged(R::TABLE, key, "its detail record is missing"))?;
             if row_hash(R::TABLE, key, &self.short, Some(&detail)) != self.hash {
-                return Err(TablesError::damaged(R::TABLE, key, "its detail is another row's"));
+                return Err(TablesError::damaged(R::TABLE, key, "its detail record belongs to another row"));
             }
             row.attach(&detail).map_err(|e| TablesError::damaged(R::TABLE, key, e))?;
         }

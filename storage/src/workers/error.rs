@@ -1,4 +1,4 @@
-//! Why background work failed.
+//! The error type of background workers.
 
 use crate::blocks::BlockError;
 use crate::commit::CommitError;
@@ -19,7 +19,7 @@ pub enum WorkerError {
     Commit(#[from] CommitError),
     #[error(transparent)]
     Block(#[from] BlockError),
-    #[error("no other node that should hold the block has a good copy")]
+    #[error("no other replica has an intact copy of the block")]
     NoCopyElsewhere,
     #[error("{0}")]
     Other(String),
@@ -27,10 +27,10 @@ pub enum WorkerError {
 
 impl WorkerError {
     /// Whether it only says that the layout moves, or that a peer is not there: it passes by itself.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Commit(CommitError::StaleEpoch | CommitError::Stopped) => true,
-            Self::Rpc(error) => matches!(error, RpcError::StaleEpoch { .. }) || error.is_passing(),
+            Self::Rpc(error) => matches!(error, RpcError::StaleEpoch { .. }) || error.is_transient(),
             _ => false,
         }
     }

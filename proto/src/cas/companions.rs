@@ -1,0 +1,151 @@
+//! Companion rows: other rows of the same partition, such as an object's versions, that a conditional write commits in one transaction
+//! with its target row.
+//!
+//! A failed attempt may have left companion rows on some node, with higher stamps than the valid ones, so that merging would prefer
+//! them. A proposer that builds on an unsettled row therefore restamps that row's companions just below its own ballot, writes them to a
+//! quorum, and includes them in its own accept. See "Changes" in `common/docs/versions.md`.
+
+use crate::message::table::RowBytes;
+use hayloft_common::cas::{Accept, CasRow, Stamped as _};
+use hayloft_common::codec;
+use hayloft_common::schema::{ObjectRow, Row as _, TableId};
+use hayloft_common::stamp::Stamp;
+use std::cmp::Reverse;
+
+/// Tracks the companion rows of one operation across all its attempts.
+#[derive(Default)]
+pub struct CompanionRows {
+    /// The stamp and the companion rows of each attempt that was sent.
+    tries: Vec<(Stamp, Vec<RowBytes>)>,
+    /// The compensating rows to write if the operation fails after an attempt was sent.
+    withdrawn: Vec<ObjectRow>,
+    /// The restamped companions of the row on which the current attempt builds.
+    found: Vec<RowBytes>,
+}
+
+impl CompanionRows {
+    /// `tried` holds the stamp and the companion rows of the plain write that the operation continues, if any.
+    pub fn new(tried: Option<(Stamp, Vec<RowBytes>)>) -> Self {
+        Self { tries: tried.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Sets the compensating rows to write if no attempt takes effect, replacing those of any previous call.
+    pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
+        self.withdrawn = rows;
+    }
+
+    /// Records that the attempt with `ballot` builds on the unsettled `row`. Returns that row's companions, restamped, which must be on
+    /// a quorum before the condition is evaluated.
+    ///
+    /// `told` holds, for each node that replied, the stamp of its row and the companions that it reported.
+    pub fn build_on(
+        &mut self,
+        row: &CasRow,
+        told: Vec<(Stamp, Vec<RowBytes>)>,
+        ballot: Stamp,
+    ) -> Vec<RowBytes> {
+        let of_it = told.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
+        let kept = match row {
+            CasRow::Object(object) => object.kept(),
+            CasRow::Alias(_) => None,
+        };
+        let stamps = [row.stamp(), row.stamp().before()];
+        self.found = restated(of_it.chain(kept.as_ref().map(bytes)), ballot.before(), |object| {
+            stamps.contains(&object.stamp)
+        });
+        self.found.clone()
+    }
+
+    /// Records that the attempt builds on a settled row, whose companions are already on a quorum.
+    pub fn build_on_settled(&mut self) {
+        self.found.clear();
+    }
+
+    /// The rows to send in an accept that writes the new `rows` at `ballot`.
+    pub fn write(&mut self, ballot: Stamp, mut rows: Vec<RowBytes>) -> Vec<RowBytes> {
+        self.tries.push((ballot, rows.get(1..).unwrap_or_default().to_vec()));
+        rows.extend(self.found.iter().cloned());
+        rows
+    }
+
+    /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `was_tried` says that some node may hold the row of an
+    /// earlier attempt.
+    pub fn stay(&self, found: &CasRow, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
+        let row = found.clone().restamped(ballot);
+        let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
+        rows.extend(self.found.iter().cloned());
+        let withdrawn = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
+        if let Accept::Earlier(stamp) = what
+            && let Some((_, companions)) = self.tries.iter().find(|(of, _)| *of == stamp)
+        {
+            // Writes that built on the attempt may have changed its live companions, so these are restamped only if its row is still
+            // current. What the attempt deleted stays deleted, so its tombstones are restamped in either case.
+            let stands = found.stamp() == stamp;
+            rows.extend(restated(companions.iter().cloned(), ballot, |row| {
+                row.stamp == stamp && (stands || !row.is_live())
+            }));
+            // Those writers may have seen a copy of the row without its companions. Sending the companions with their original stamps
+            // fills that gap and cannot undo any later change.
+            rows.extend(companions.iter().filter(|row| !stands && row.table == TableId::Object).cloned());
+        }
+        if what == Accept::Same && was_tried {
+            rows.extend(self.withdrawn.iter().map(withdrawn));
+        }
+        rows
+    }
+}
+
+fn bytes(row: &ObjectRow) -> RowBytes {
+    RowBytes { table: TableId::Object, bytes: codec::encode(row) }
+}
+
+/// Gives the object rows a new stamp, keeping only those that `counts` selects and only the latest state of each. Rows of other tables
+/// pass through unchanged.
+fn restated(
+    rows: impl Iterator<Item = RowBytes>,
+    stamp: Stamp,
+    counts: impl Fn(&ObjectRow) -> bool,
+) -> Vec<RowBytes> {
+    let (objects, mut rows): (Vec<_>, Vec<_>) = rows.partition(|row| row.table == TableId::Object);
+    let decoded = objects.iter().filter_map(|row| codec::decode::<ObjectRow>(&row.bytes).ok());
+    let mut objects: Vec<ObjectRow> = decoded.filter(counts).collect();
+    objects.sort_by_cached_key(|row| (row.sort_key(), Reverse(row.stamp)));
+    objects.dedup_by(|later, first| later.sort_key() == first.sort_key() && later.stamp < first.stamp);
+    rows.extend(objects.into_iter().map(|object| bytes(&ObjectRow { stamp, ..object })));
+    // Several nodes may have reported the same rows.
+    rows.sort_by(|a, b| a.bytes.cmp(&b.bytes));
+    rows.dedup();
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::id::{BucketId, VersionId};
+    use hayloft_common::schema::{ObjectState, ObjectVersion, Slot};
+
+    fn row(slot: Slot, stamp: Stamp, is_live: bool) -> ObjectRow {
+        let version = ObjectVersion {
+            id: VersionId([9; 16]),
+            modified_ms: 0,
+            size: 0,
+            etag: "e".into(),
+            checksum: None,
+            detail: None,
+        };
+        let state = if is_live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
+        ObjectRow { bucket: BucketId::default(), shard: 0, key: "k".into(), slot, stamp, state }
+    }
+
+    #[test]
+    fn a_version_that_was_withdrawn_does_not_come_back_with_the_next_write() {
+        let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
+        let told = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
+        for rows in [told.each_ref().map(bytes), [&told[1], &told[0]].map(bytes)] {
+            let current = CasRow::Object(row(Slot::Null, found, false));
+            let told = vec![(found, rows.to_vec()), (found, rows.to_vec())];
+            let built_on = CompanionRows::default().build_on(&current, told, ballot);
+            assert_eq!(built_on, [bytes(&row(Slot::KEPT_NULL, ballot.before(), false))]);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Handles a start at which a data disk with unreplayed write-ahead records (`write_ahead.rs`) is missing.
+//!
+//! The node may then lack its latest acknowledged writes. As with a lost partition, its replies could complete a quorum that misses a
+//! write, so it serves no partition until one of the following happens:
+//!
+//! - The disk appears, for example because it was mounted late. Its records are replayed before it is used, and the node is complete
+//!   again. This also resolves the case of two nodes that would each need the other for a refill.
+//! - The disk appears after a layout change. Its records can no longer be replayed, so the node distrusts its metadata and refills it.
+//! - The disk stays missing for `DISK_TIMEOUT` and other nodes can refill this one. The node then also distrusts its metadata.
+
+use super::checkpoint;
+use crate::blocks::{DiskId, Returned};
+use crate::commit::CommitError;
+use crate::node::Node;
+use crate::workers::layout::layout_sync;
+use crate::workers::repair::pull;
+use crate::workers::{Background, WorkerError};
+use crate::write_ahead;
+use hayloft_common::layout::ActiveLayout;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long to wait for a missing disk.
+const DISK_TIMEOUT: Duration = Duration::from_mins(5);
+/// The time between checks of whether others could fill this node again.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Marks all of this node's partitions as lost, and starts a new incarnation.
+pub(crate) async fn trust_nothing(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
+    node.control.layout_store.outlive(incarnation).await?;
+    node.rows.begin_k2v_log().await?;
+    node.control.membership.renew(incarnation);
+    stop_waiting(node).await
+}
+
+/// Stops waiting for missing disks, because their records were replayed, the metadata is distrusted, or an operator accepted it.
+pub(crate) async fn stop_waiting(node: &Arc<Node>) -> Result<(), WorkerError> {
+    let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
+    forget(node, late.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
+    node.control.pending_replay.store(None);
+    Ok(())
+}
+
+async fn forget(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError> {
+    Ok(node.rows.blocking(move |rows| Ok(write_ahead::delete_checkpoints(&*rows.engine, disks)?)).await?)
+}
+
+/// Replays the redo records of disks that are back but not in use yet. The wait ends with the last missing disk.
+pub(crate) async fn catch_up(background: &Background, returned: &[Returned]) -> Result<(), WorkerError> {
+    let node = &background.node;
+    for disk in returned {
+        let Some(late) = node.control.pending_replay.load_full() else { return Ok(()) };
+        let Some(checkpoint) = late.iter().find(|checkpoint| checkpoint.disk == disk.id()).copied() else {
+            continue;
+        };
+        let from = disk.clone();
+        let found = node.env.run_blocking(move || from.redo_records_from(&checkpoint)).await;
+        let found = match found.map_err(|_| CommitError::Stopped)? {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::error!(disk = %checkpoint.disk, %error, "cannot read the write-ahead records of a disk that is back");
+                continue;
+            }
+        };
+        let epoch = node.control.cluster.layout().epoch;
+        if write_ahead::are_outdated(&found, epoch) {
+            return give_up(node, "the layout changed before the missing disk was back").await;
+        }
+        checkpoint::replay_all(node, found).await?;
+        if node.control.cluster.layout().epoch != epoch {
+            return Err(CommitError::StaleEpoch.into());
+        }
+        let others: Vec<_> = late.iter().filter(|other| other.disk != checkpoint.disk).copied().collect();
+        if others.is_empty() {
+            stop_waiting(node).await?;
+            tracing::info!(
+                "the missing disk is back and its write-ahead records were replayed; this node serves its partitions again"
+            );
+            background.workers.wake(layout_sync::NAME);
+        } else {
+            forget(node, vec![checkpoint.disk]).await?;
+            node.control.pending_replay.store(Some(Arc::new(others)));
+        }
+    }
+    Ok(())
+}
+
+/// Abandons the missing disks after the timeout, if other nodes can refill this one. Returns the delay until the next check, if any.
+pub(crate) async fn look(
+    background: &Background,
+    layout: &ActiveLayout,
+) -> Result<Option<Duration>, WorkerError> {
+    let node = &background.node;
+    if node.control.pending_replay.load().is_none() {
+        return Ok(None);
+    }
+    if node.env.now().saturating_sub(node.started) < DISK_TIMEOUT {
+        return Ok(Some(POLL_INTERVAL));
+    }
+    let partitions = layout.current.partitions_of(node.id);
+    if pull::ready_sources(node, layout, &partitions).await?.len() < partitions.len() {
+        return Ok(Some(POLL_INTERVAL));
+    }
+    give_up(node, "timed out waiting for the missing disk").await?;
+    Ok(None)
+}
+
+async fn give_up(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
+    tracing::error!(
+        reason,
+        "this node may be missing writes that it acknowledged; resynchronizing its partitions from other nodes"
+    );
+    let known = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
+    trust_nothing(node, known.saturating_add(1)).await
+}

@@ -1,0 +1,56 @@
+//! Reads a segment sequentially, one batch at a time. The batch is then in the page cache, so its blocks can be copied or sent without
+//! a seek.
+
+use crate::blocks::format::record_size;
+use crate::blocks::{DiskAddress, Location, Scan, ScanItem};
+use crate::meta::{MetaError, Space};
+use crate::node::Node;
+use hayloft_common::hash::Hash;
+
+/// The maximum number of live blocks in a batch.
+const MAX_BLOCKS: usize = 1024;
+
+/// The records in one contiguous part of a segment.
+#[derive(Default)]
+pub(crate) struct ScanBatch {
+    /// The records that the index names.
+    pub(crate) live: Vec<(Hash, Location)>,
+    /// All records, dead ones too.
+    pub(crate) records: u64,
+    pub(crate) bytes: u64,
+    /// Whether anything could not be read.
+    pub(crate) damaged: bool,
+    /// Where the next one begins; `None` at the end of the segment.
+    pub(crate) next: Option<u64>,
+}
+
+impl ScanBatch {
+    /// Reads about `bytes` of the records. Blocks its thread.
+    pub(crate) fn read(node: &Node, records: Scan, bytes: u64) -> Result<Self, MetaError> {
+        let mut batch = Self::default();
+        for item in records {
+            let (hash, location) = match item {
+                ScanItem::Block { hash, location } => (hash, location),
+                ScanItem::Damaged { bytes, .. } => {
+                    batch.damaged = true;
+                    batch.bytes += bytes;
+                    continue;
+                }
+            };
+            batch.records += 1;
+            let entry = node.rows.engine.get(Space::BlockIndex, hash.as_bytes())?;
+            if entry.and_then(|entry| Location::decode(&entry).ok()) == Some(location) {
+                batch.live.push((hash, location));
+            }
+            let size = record_size(location.len as usize);
+            batch.bytes += size;
+            if let DiskAddress::Packed { offset, .. } = location.place
+                && (batch.bytes >= bytes || batch.live.len() >= MAX_BLOCKS)
+            {
+                batch.next = Some(u64::from(offset) + size);
+                break;
+            }
+        }
+        Ok(batch)
+    }
+}

@@ -1,0 +1,281 @@
+//! What is stored with a block needs one sync, and no crash takes it.
+use crate::blocks_support::block;
+use crate::blocks_support::cluster::*;
+use bytes::Bytes;
+use hayloft_common::codec;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{BucketId, VersionId};
+use hayloft_common::layout::compute;
+use hayloft_common::schema::{
+    BlockEntry, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    index_partition_key,
+};
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::body::Body;
+use hayloft_proto::message::block::{GetBlock, PutBlock, PutWhole};
+use hayloft_proto::message::table::{ReadRow, RowBytes, RowOutcome, WriteMode, WriteRows};
+use hayloft_storage::blocks::DiskConfig;
+use hayloft_storage::disk::MemoryDisk;
+use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, Space, Step};
+use hayloft_storage::node::Node;
+use hayloft_storage::workers::disks::checkpoint;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+fn key(n: u64) -> String {
+    format!("key{n}")
+}
+
+/// The row of an object of one block, or its tombstone.
+fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
+    let version = |entry: BlockEntry| ObjectVersion {
+        id: VersionId([9; 16]),
+        modified_ms: 0,
+        size: u64::from(entry.len),
+        etag: "e".into(),
+        checksum: None,
+        detail: Some(Box::new(ObjectDetail {
+            headers: Vec::new(),
+            checksum: None,
+            parts: Vec::new(),
+            data: ObjectData::Blocks(vec![entry]),
+        })),
+    };
+    let state = data.map_or(ObjectState::Tombstone, |entry| ObjectState::Live(Box::new(version(entry))));
+    let stamp = Stamp { micros, writer: 1 };
+    let row =
+        ObjectRow { bucket: BucketId::default(), shard: 0, key: key(n), slot: Slot::Null, stamp, state };
+    RowBytes { table: TableId::Object, bytes: codec::encode(&row) }
+}
+
+async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOutcome) {
+    let (hash, envelope) = block(n, len);
+    let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32 }))];
+    let put = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+    let message = PutWhole { put, write: WriteRows { mode: WriteMode::Put, rows } };
+    let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();
+    (hash, done.0.outcomes[0])
+}
+
+async fn stored(node: &Arc<Node>, n: u64) -> Option<ObjectRow> {
+    let partition_key = index_partition_key(&BucketId::default(), 0);
+    let ask = ReadRow {
+        table: TableId::Object,
+        partition_key,
+        sort_key: ObjectRow::sort_key_of(&key(n), Slot::Null),
+    };
+    let reply = node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().0;
+    reply.row.map(|row| codec::decode(&row).unwrap())
+}
+
+/// Runs a node until `work` is done; then its process is gone.
+fn run<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    let done = runtime.block_on(work);
+    runtime.shutdown_timeout(Duration::from_secs(5));
+    done
+}
+
+/// Some are larger than what is packed without a redo record.
+fn len_of(n: u64) -> usize {
+    if n.is_multiple_of(3) { 2000 } else { 200 }
+}
+
+fn machine(disks: &[MemoryDisk]) -> Machine {
+    Machine::new(disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect())
+}
+
+#[test]
+fn an_object_of_one_block_costs_one_sync() {
+    let disk = MemoryDisk::new("a");
+    let mut machine = machine(std::slice::from_ref(&disk));
+    machine.blocks.segment_size = 1 << 20;
+    run(async {
+        let running = start_all(std::slice::from_ref(&machine)).await;
+        put(&running[0].node, 0, 1, 300).await;
+        let (before, metadata) = (disk.syncs(), machine.metadata.counts().1);
+        for n in 1..=150 {
+            put(&running[0].node, n, 1, if n % 2 == 0 { 300 } else { 9000 }).await;
+        }
+        assert_eq!(disk.syncs() - before, 150);
+        // What the node does by itself after its start needs a dozen.
+        assert!(machine.metadata.counts().1 - metadata < 50);
+    });
+}
+
+/// Shows that the redo records are needed: without their replay, rows are lost.
+#[test]
+fn the_engine_alone_would_lose_some() {
+    // What a node does by itself after its start syncs too, and may come behind the last put.
+    assert!((0..20).any(|_| loses_the_last_put_without_replay()));
+}
+
+fn loses_the_last_put_without_replay() -> bool {
+    let disk = MemoryDisk::new("a");
+    let mut machine = machine(std::slice::from_ref(&disk));
+    machine.sabotage.skip_replay = true;
+    run(async {
+        let running = start_all(std::slice::from_ref(&machine)).await;
+        for n in 0..10 {
+            put(&running[0].node, n, 1, 200).await;
+        }
+    });
+    machine.metadata.crash(0);
+    disk.crash(0);
+    run(async {
+        let running = machine.start().await;
+        stored(&running.node, 9).await.is_none()
+    })
+}
+
+#[test]
+fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
+    for seed in 0..24_u64 {
+        let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
+        disks[0].set_preallocation(seed % 2 == 0);
+        let machine = machine(&disks);
+        let crash = || {
+            machine.metadata.crash(seed / 3);
+            for disk in &disks {
+                disk.crash(seed);
+            }
+        };
+        let first = run(async {
+            let running = start_all(std::slice::from_ref(&machine)).await;
+            let node = running[0].node.clone();
+            let mut hashes = Vec::new();
+            for n in 0..30 {
+                if n == seed {
+                    checkpoint::advance(&node, false).await.unwrap();
+                }
+                hashes.push(put(&node, n, 5, len_of(n)).await.0);
+                if n == 20 {
+                    let gone = WriteRows { mode: WriteMode::Put, rows: vec![row(3, 6, None)] };
+                    node.control.cluster.call(node.id, &gone, Body::empty(), TIMEOUT).await.unwrap();
+                }
+            }
+            hashes
+        });
+        crash();
+        // The second time the redo records are out of date, or just as good.
+        for _ in 0..2 {
+            run(async {
+                let running = machine.start().await;
+                let node = &running.node;
+                for (n, hash) in (0..).zip(&first) {
+                    let row = stored(node, n).await.expect("acknowledged");
+                    assert_eq!(row.live().is_some(), n != 3, "seed {seed}, object {n}");
+                    if n != 3 {
+                        let ask = GetBlock { block: *hash };
+                        let body =
+                            node.control.cluster.call(node.id, &ask, Body::empty(), TIMEOUT).await.unwrap().1;
+                        assert_eq!(body.collect(1 << 20).await.unwrap(), block(n, len_of(n)).1);
+                    }
+                }
+                assert!(matches!(put(node, 3, 4, 200).await.1, RowOutcome::Outdated(_)));
+                put(node, 100, 5, 200).await;
+            });
+            crash();
+        }
+    }
+}
+
+/// Two nodes, of which the first lost power after it acknowledged ten objects, and starts without its data disk.
+fn without_its_disk() -> (Vec<Machine>, MemoryDisk) {
+    let disk = MemoryDisk::new("a");
+    let machines = vec![machine(std::slice::from_ref(&disk)), machine(&[MemoryDisk::new("b")])];
+    run(async {
+        let running = start_all(&machines).await;
+        for n in 0..10 {
+            put(&running[0].node, n, 1, 200).await;
+        }
+    });
+    machines[0].metadata.crash(0);
+    disk.crash(0);
+    disk.unplug();
+    (machines, disk)
+}
+
+fn is_member(node: &Node) -> bool {
+    let key = index_partition_key(&BucketId::default(), 0);
+    node.control.is_member(node.control.cluster.layout().partition_of_key(&key))
+}
+
+#[test]
+fn a_node_waits_for_the_disk_that_knows_what_it_acknowledged_last() {
+    let (machines, disk) = without_its_disk();
+    run(async {
+        let node = machines[0].start().await.node;
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        assert!(!is_member(&node) && node.control.synced() == 0);
+        disk.plug_in();
+        until("the node takes part again", async || is_member(&node)).await;
+        for n in 0..10 {
+            assert!(stored(&node, n).await.is_some(), "object {n} was acknowledged");
+        }
+        assert!(node.control.layout_store.lost().is_empty(), "nothing had to be fetched again");
+    });
+}
+
+#[test]
+fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
+    let corruptions: [fn(&mut Vec<u8>); 3] = [
+        |value| value.truncate(3),
+        // An unknown format.
+        |value| value[0] = 0xff,
+        // A valid position, but on another disk.
+        |value| value[1] ^= 1,
+    ];
+    for corrupt in corruptions {
+        let (machines, disk) = without_its_disk();
+        disk.plug_in();
+        let checkpoints = |engine: &dyn Engine| {
+            let mut found = Vec::new();
+            let mut visit = |key: &Bytes, value: &Bytes| {
+                found.push((key.to_vec(), value.to_vec()));
+                Step::Next
+            };
+            engine.scan(Space::Node, &KeyRange::prefix(b"notes:"), Direction::Forward, &mut visit).unwrap();
+            found
+        };
+        let engine = machines[0].metadata.open().unwrap();
+        let (key, mut value) = checkpoints(&engine).pop().expect("the puts left a checkpoint");
+        corrupt(&mut value);
+        let mut batch = Batch::new();
+        batch.put(Space::Node, key, value);
+        engine.commit(batch, true).unwrap();
+        drop(engine);
+        run(async {
+            let node = machines[0].start().await.node;
+            assert!(!is_member(&node) && !node.control.layout_store.lost().is_empty());
+            assert_eq!(checkpoints(&*node.rows.engine), [], "the next start must not discard the rows again");
+        });
+    }
+}
+
+#[test]
+fn a_disk_that_comes_after_a_change_of_layout_leaves_nothing_to_trust() {
+    for restarted in [false, true] {
+        let (machines, disk) = without_its_disk();
+        run(async {
+            let node = machines[0].start().await.node;
+            let layout = node.control.cluster.layout();
+            let current = &layout.current;
+            let next = compute(Some(current), &current.roles, &current.parameters, current.bits).unwrap().0;
+            assert!(node.control.cluster.learn(layout.introduce(next).unwrap()).await);
+            if !restarted {
+                disk.plug_in();
+                until("rows are to be fetched", async || !node.control.layout_store.lost().is_empty()).await;
+                assert!(!is_member(&node));
+            }
+        });
+        machines[0].metadata.crash(0);
+        disk.plug_in();
+        run(async {
+            let node = machines[0].start().await.node;
+            assert!(!is_member(&node) && !node.control.layout_store.lost().is_empty());
+        });
+    }
+}
