@@ -314,7 +314,7 @@ async fn an_upload_that_began_before_versioning_keeps_what_it_replaces() {
 async fn nodes_keep_a_version_null_that_no_gateway_expects() {
     let store = Arc::new(Replicas::new(3, 6));
     let (unaware, gateway, bucket) = (gateway(&store), gateway(&store), bucket(1));
-    unaware.control.keeps(bucket.id()).await.unwrap();
+    unaware.control.versioning_mode(bucket.id()).await.unwrap();
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     for key in ["deleted", "replaced"] {
         assert_eq!(put(&unaware, &bucket, key, b"old").await.unwrap().version, VersionName::Null);

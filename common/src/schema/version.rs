@@ -51,13 +51,13 @@ impl VersionId {
     }
 
     /// Whether clients know the version by this id, and not as `null`.
-    pub fn is_name(self) -> bool {
+    pub fn is_versioned(self) -> bool {
         self.0.starts_with(&KEPT)
     }
 
     /// When a kept version was born, in microseconds; `None` of others.
     pub fn born_micros(self) -> Option<u64> {
-        let is_kept = self.is_name() || self.0.starts_with(&KEPT_NULL);
+        let is_kept = self.is_versioned() || self.0.starts_with(&KEPT_NULL);
         let time = is_kept.then_some(&self.0[4..4 + TIME])?;
         Some(time.iter().fold(0, |micros, byte| micros << 8 | u64::from(*byte)))
     }
@@ -65,7 +65,7 @@ impl VersionId {
     /// Where a kept version has its row. `None`: it lives and ends with the object's.
     pub fn slot(self) -> Option<Slot> {
         let stamp = self.born()?;
-        Some(if self.is_name() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
+        Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
     }
 }
 
@@ -112,6 +112,6 @@ mod tests {
         assert!(first < second && key(second) < key(first) && first.born() < second.born());
         assert_eq!(second.born(), Some(at(9, 2 << 32)));
         assert_eq!(VersionId([7; 16]).slot(), None);
-        assert!(new.is_name() && !null.is_name());
+        assert!(new.is_versioned() && !null.is_versioned());
     }
 }

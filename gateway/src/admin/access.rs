@@ -3,7 +3,7 @@
 use super::{Admin, AdminError, Call};
 use crate::authorize::effective;
 use crate::control::known::Settings;
-use crate::domain::{Bucket, DomainError, Keeps, Standing};
+use crate::domain::{Bucket, DomainError, Standing, VersioningMode};
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Lifecycle, ObjectLock, Versioning};
@@ -117,8 +117,8 @@ pub(super) fn properties(row: &BucketRow, settings: &Settings) -> BucketProperti
 
 fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketProperties, DomainError> {
     let bucket = standing(row, settings)?;
-    let versioning = match (settings.keeps()?, settings.get::<Versioning>()?) {
-        (Keeps::Versions, _) => FeatureState::Enabled,
+    let versioning = match (settings.versioning_mode()?, settings.get::<Versioning>()?) {
+        (VersioningMode::Enabled, _) => FeatureState::Enabled,
         (_, Some(_)) => FeatureState::Suspended,
         (_, None) => FeatureState::Off,
     };

@@ -1,7 +1,7 @@
 //! A bucket's settings as a gateway remembers them.
 
 use crate::access::Rules;
-use crate::control::types::Keeps;
+use crate::control::types::VersioningMode;
 use crate::error::DomainError;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
@@ -21,12 +21,12 @@ pub struct Settings {
     /// What they say of who may use the bucket, once somebody has asked.
     rules: OnceLock<Result<Arc<Rules>, String>>,
     /// Every write asks for it.
-    keeps: OnceLock<Keeps>,
+    versioning: OnceLock<VersioningMode>,
 }
 
 impl From<SettingsRow> for Settings {
     fn from(row: SettingsRow) -> Self {
-        Self { row, rules: OnceLock::new(), keeps: OnceLock::new() }
+        Self { row, rules: OnceLock::new(), versioning: OnceLock::new() }
     }
 }
 
@@ -36,24 +36,24 @@ impl Settings {
         rules.clone().map_err(|detail| DomainError::Damaged { detail })
     }
 
-    pub fn keeps(&self) -> Result<Keeps, DomainError> {
-        match self.keeps.get() {
-            Some(keeps) => Ok(*keeps),
-            None => self.read_keeps().map(|keeps| *self.keeps.get_or_init(|| keeps)),
+    pub fn versioning_mode(&self) -> Result<VersioningMode, DomainError> {
+        match self.versioning.get() {
+            Some(versioning) => Ok(*versioning),
+            None => self.read_versioning_mode().map(|versioning| *self.versioning.get_or_init(|| versioning)),
         }
     }
 
-    fn read_keeps(&self) -> Result<Keeps, DomainError> {
+    fn read_versioning_mode(&self) -> Result<VersioningMode, DomainError> {
         if self.row.document(ObjectLock::NUMBER).is_some() {
             // Whatever another gateway has set at the same moment.
-            return Ok(Keeps::Versions);
+            return Ok(VersioningMode::Enabled);
         }
         Ok(match self.get::<Versioning>()?.map(|versioning| versioning.status) {
             // What is deleted here must not come back from there: delete markers stay, tombstones don't.
-            None if self.row.document(Origin::NUMBER).is_some() => Keeps::Null,
-            None => Keeps::Nothing,
-            Some(VersioningStatus::Enabled) => Keeps::Versions,
-            Some(VersioningStatus::Suspended) => Keeps::Null,
+            None if self.row.document(Origin::NUMBER).is_some() => VersioningMode::Suspended,
+            None => VersioningMode::Unversioned,
+            Some(VersioningStatus::Enabled) => VersioningMode::Enabled,
+            Some(VersioningStatus::Suspended) => VersioningMode::Suspended,
         })
     }
 
@@ -61,7 +61,7 @@ impl Settings {
     pub(crate) fn versioning_period(&self) -> Option<Vec<u8>> {
         let since = self.row.documents.get(&Versioning::NUMBER)?.stamp;
         let period = || format!("[{},{}]", since.micros, since.writer).into_bytes();
-        matches!(self.keeps(), Ok(Keeps::Versions)).then(period)
+        matches!(self.versioning_mode(), Ok(VersioningMode::Enabled)).then(period)
     }
 
     /// Whether versions are kept, and every object has a row of its own already: none is a version `null` that would need one.

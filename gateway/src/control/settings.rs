@@ -5,7 +5,7 @@
 
 use super::Control;
 use super::known::Settings;
-use super::types::{Bucket, Keeps};
+use super::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crdt::Lww;
@@ -25,8 +25,8 @@ impl Control {
     }
 
     /// What the bucket keeps of what is replaced, from the cache if possible.
-    pub async fn keeps(&self, bucket: BucketId) -> Result<Keeps, DomainError> {
-        self.settings(bucket).await?.keeps()
+    pub async fn versioning_mode(&self, bucket: BucketId) -> Result<VersioningMode, DomainError> {
+        self.settings(bucket).await?.versioning_mode()
     }
 
     /// The same settings, read by quorum. 1 R.

@@ -132,12 +132,14 @@ pub struct KeyChange {
     pub create_bucket: Option<bool>,
 }
 
-/// What a bucket keeps when an object is replaced or deleted.
+/// What happens to an object when it is replaced or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Keeps {
-    Nothing,
-    /// Every version.
-    Versions,
-    /// What was kept before. The version `null` is replaced.
-    Null,
+pub enum VersioningMode {
+    /// It is discarded.
+    Unversioned,
+    /// It becomes a noncurrent version.
+    Enabled,
+    /// Writes replace the `null` version, deletes leave a delete marker, and other versions stay. An unversioned bucket is also in
+    /// this mode while it has an origin.
+    Suspended,
 }

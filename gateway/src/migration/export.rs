@@ -6,8 +6,8 @@ use super::cursor::{Cursor, start};
 use super::origin::setting_of;
 use crate::access::acl_of;
 use crate::domain::{
-    Bucket, Content, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
-    RemoteBucket, Upload,
+    Bucket, Content, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
+    RemoteBucket, Upload, VersioningMode,
 };
 use crate::limits::FAN_OUT;
 use crate::overlay::local::{current, versions_of};
@@ -101,7 +101,7 @@ pub async fn step(
     let origin = origin.filter(|origin| origin.is_at(&to));
     let export =
         Export { gateway, bucket, other: &*other, origin, delete, dry_run, warnings: Mutex::default() };
-    if gateway.control.keeps(bucket.id()).await? == Keeps::Versions {
+    if gateway.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled {
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
     let done = export.page(Cursor::read(after)).await?;

@@ -6,7 +6,7 @@
 
 use super::origin;
 use super::progress::{self, Progress};
-use crate::domain::{Bucket, DomainError, Fetched, Gateway, Keeps, ListStart, Origin};
+use crate::domain::{Bucket, DomainError, Fetched, Gateway, ListStart, Origin, VersioningMode};
 use crate::overlay::history::{History, histories, is_complete, sole_version};
 use crate::overlay::local::versions_of;
 use crate::overlay::remote::{Tokens, unexpected};
@@ -116,7 +116,7 @@ impl Filler {
         }
         let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
-        let is_versioned = settings.keeps()? == Keeps::Versions;
+        let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
         let round =
             Round { gateway, env: &self.env, bucket, origin, setting, is_versioned, me: self.me, state };
         match round.run().await? {
@@ -215,7 +215,7 @@ impl Round<'_> {
         let current = async || {
             let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
             let is_same = settings.get::<setting::Origin>()?.as_ref() == Some(&self.setting)
-                && (settings.keeps()? == Keeps::Versions) == self.is_versioned;
+                && (settings.versioning_mode()? == VersioningMode::Enabled) == self.is_versioned;
             Ok::<_, DomainError>(is_same.then_some(settings))
         };
         if current().await?.is_none() {

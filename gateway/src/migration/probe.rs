@@ -1,6 +1,8 @@
 //! Finds out, from the bucket's settings and one sample object, what a migration will not be able to copy.
 
-use crate::domain::{Bucket, DomainError, Gateway, Keeps, ListStart, ObjectPermission, RemoteBucket};
+use crate::domain::{
+    Bucket, DomainError, Gateway, ListStart, ObjectPermission, RemoteBucket, VersioningMode,
+};
 use hayloft_common::schema::setting::ObjectLock;
 
 /// Empty pages that are followed in search of a sample.
@@ -15,7 +17,7 @@ pub(super) async fn warnings(
     let sample = sample(remote).await?;
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let (is_versioned, has_lock) =
-        (settings.keeps()? == Keeps::Versions, settings.get::<ObjectLock>()?.is_some());
+        (settings.versioning_mode()? == VersioningMode::Enabled, settings.get::<ObjectLock>()?.is_some());
     let denies = async |permission| match &sample {
         Some(key) => remote.denies(permission, key).await,
         None => Ok(false),

@@ -9,7 +9,8 @@ use super::error::MigrationError;
 use super::probe;
 use super::progress::{self, FINDINGS, Findings};
 use crate::domain::{
-    Bucket, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, RemoteVersion, VersionEntry,
+    Bucket, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, RemoteVersion, VersionEntry,
+    VersioningMode,
 };
 use crate::limits::FAN_OUT;
 use crate::overlay::history::{History, HistoryCursor, fits_as_noncurrent, histories, history_of};
@@ -74,7 +75,8 @@ pub async fn step(
         progress::write(gateway, bucket.id(), FINDINGS, &recorded).await?;
         phase = Phase::Objects { token: None, shared: 0 };
     }
-    let page = Page { comparer, from: &from, is_versioned: settings.keeps()? == Keeps::Versions };
+    let page =
+        Page { comparer, from: &from, is_versioned: settings.versioning_mode()? == VersioningMode::Enabled };
     let mut found = Comparison::default();
     let next = page.run(phase, &mut found).await?;
     let has_failed = has_failed || !found.missing.is_empty() || !found.different.is_empty();

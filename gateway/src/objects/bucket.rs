@@ -5,7 +5,7 @@
 
 use super::Objects;
 use super::types::{ListRequest, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart};
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::rows::all;
@@ -19,12 +19,12 @@ impl Objects {
     pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
         let row = self.control.bucket_row(bucket.id()).await?;
         let bucket = Bucket { name: bucket.name.clone(), row };
-        let is_empty = match self.control.keeps(bucket.id()).await? {
-            Keeps::Nothing => {
+        let is_empty = match self.control.versioning_mode(bucket.id()).await? {
+            VersioningMode::Unversioned => {
                 let page = self.list(&bucket, ListRequest { max: 1, ..ListRequest::default() });
                 page.await?.entries.is_empty()
             }
-            Keeps::Versions | Keeps::Null => {
+            VersioningMode::Enabled | VersioningMode::Suspended => {
                 let page = self.list_versions(&bucket, ListVersions { max: 1, ..ListVersions::default() });
                 page.await?.entries.is_empty()
             }

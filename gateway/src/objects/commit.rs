@@ -26,7 +26,7 @@ use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::Referred;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::rows::compare_and_set::Repeats;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -50,7 +50,7 @@ pub(crate) struct NewVersion {
     pub(crate) checksum: Option<Checksum>,
     pub(crate) parts: Vec<PartEntry>,
     pub(crate) content: Content,
-    pub(crate) keeps: Keeps,
+    pub(crate) versioning: VersioningMode,
     pub(crate) import: Option<Import>,
 }
 
@@ -79,7 +79,7 @@ struct Prepared<'a> {
     version: ObjectVersion,
     /// The version's stored blocks and the age of their references. `None` for inline data.
     referred: Option<Referred>,
-    keeps: Keeps,
+    versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
 }
 
@@ -117,7 +117,7 @@ impl Objects {
             checksum,
             parts,
             content,
-            keeps,
+            versioning,
             import,
         } = new;
         let (data, referred, whole) = match content {
@@ -141,7 +141,7 @@ impl Objects {
         };
         let owner = owner(&bucket, &key);
         let (bucket, key) = (&*bucket, &*key);
-        let mut prepared = Prepared { bucket, key, owner, version, referred, keeps, guard };
+        let mut prepared = Prepared { bucket, key, owner, version, referred, versioning, guard };
         let mut write = write;
         if let Some(sealed) = whole {
             if self.commit_whole(&prepared, &mut write, &sealed, &others).await? {
@@ -245,13 +245,13 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        if prepared.keeps == Keeps::Versions && !is_in_place(prepared.version.id, write) {
+        if prepared.versioning == VersioningMode::Enabled && !is_in_place(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
             if let Some(referred) = &mut prepared.referred {
                 self.blocks.adopt_again(prepared.version.id, &prepared.owner, referred).await?;
             }
         }
-        self.displaced(prepared.bucket, prepared.key, prepared.keeps, write.row()).await
+        self.displaced(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
     }
 
     /// Finishes a write that took effect, possibly through an earlier attempt: adopts the version id of that attempt,
@@ -329,7 +329,7 @@ where
     async fn before_attempt(&mut self, write: &ConditionalWrite) -> Result<(), DomainError> {
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
-        let is_spent = write.was_tried() && !self.prepared.version.id.is_name();
+        let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
         self.objects.usable(self.prepared, is_spent, self.fresh).await
     }
 
@@ -353,7 +353,7 @@ where
         }
         self.tries.push((stamp, version.id));
         // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
-        if version.id.is_name() && !self.objects.blocks.config.leaves_tries {
+        if version.id.is_versioned() && !self.objects.blocks.config.leaves_tries {
             let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(
                 slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),

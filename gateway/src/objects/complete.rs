@@ -27,7 +27,7 @@ use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{combine, composite, multipart_etag};
 use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
-use crate::control::types::Keeps;
+use crate::control::types::VersioningMode;
 use crate::error::DomainError;
 use crate::rows::all;
 use crate::rows::moment::Moment;
@@ -268,8 +268,8 @@ impl Objects {
         let target = &complete.target;
         check_key(&target.key)?;
         let numbers = check_order(&complete.parts)?;
-        let keeps = self.control.keeps(target.bucket.id()).await?;
-        let is_plain = condition.is_none() && keeps == Keeps::Nothing;
+        let versioning = self.control.versioning_mode(target.bucket.id()).await?;
+        let is_plain = condition.is_none() && versioning == VersioningMode::Unversioned;
         let floor = async {
             // A plain write reads the stamp that it must exceed. A conditional write learns it from its prepare.
             let present =
@@ -280,7 +280,7 @@ impl Objects {
             self.stored_parts(target, &numbers),
             self.upload_row(Reading::Plain, target),
             floor,
-            self.begin_if(&target.bucket, &target.key, condition, keeps),
+            self.begin_if(&target.bucket, &target.key, condition, versioning),
             self.refer_known(target, &numbers)
         )?;
         let open = match upload {
@@ -295,7 +295,7 @@ impl Objects {
         let referred = self.gather(target, &chosen, &early).await?;
         let mut headers = open.headers;
         headers.retain(|(name, _)| name != Initiator::HEADER);
-        if keeps == Keeps::Versions {
+        if versioning == VersioningMode::Enabled {
             headers.push((UPLOAD.to_owned(), target.upload.to_string()));
         }
         let new = NewVersion {
@@ -308,7 +308,7 @@ impl Objects {
             checksum: assembly.checksum,
             parts: assembly.entries,
             content: Content::Blocks(referred),
-            keeps,
+            versioning,
             import,
         };
         let write = conditional.map_or(Write::Plain(floor), |write| Write::If(Box::new(write)));

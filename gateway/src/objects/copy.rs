@@ -49,11 +49,11 @@ impl Objects {
     ) -> Result<PutDone, DomainError> {
         check_key(&copy.key)?;
         let _room = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
-        let keeps = self.control.keeps(copy.bucket.id()).await?;
+        let versioning = self.control.versioning_mode(copy.bucket.id()).await?;
         // Generated before the write begins, because the time in a version id must not be later than the write's
         // ballot.
-        let version = self.new_version_in(keeps);
-        let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), keeps);
+        let version = self.new_version_in(versioning);
+        let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), versioning);
         let (write, (content, checksum)) =
             tokio::try_join!(condition, self.copy_content(source, &copy, version))?;
         let from = source.detail()?;
@@ -77,10 +77,10 @@ impl Objects {
             checksum,
             parts,
             content,
-            keeps,
+            versioning,
             import: None,
         };
-        self.commit(new, write.into(), || self.new_version_in(keeps), |_| Vec::new()).await
+        self.commit(new, write.into(), || self.new_version_in(versioning), |_| Vec::new()).await
     }
 
     /// Returns the content and checksum of the copy, and adds references for `version` to the source's blocks.

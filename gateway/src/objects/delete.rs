@@ -9,7 +9,7 @@ use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_place, kept_row};
 use super::row::{check_key, object_row, read_object};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -40,7 +40,7 @@ struct AddMarker<'a> {
     objects: &'a Objects,
     bucket: &'a Bucket,
     key: &'a str,
-    keeps: Keeps,
+    versioning: VersioningMode,
     /// Aborts unless this version is still the current object.
     only: Option<VersionId>,
     /// The stamp and marker id of each attempt that some node may hold.
@@ -58,16 +58,16 @@ impl Plan for AddMarker<'_> {
     type Abort = ();
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
-        let Self { objects, bucket, key, keeps, only, .. } = *self;
+        let Self { objects, bucket, key, versioning, only, .. } = *self;
         let (stamp, current) = (write.stamp(), write.row());
         if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
             return Ok(Step::Abort(()));
         }
-        let displaced = objects.displaced(bucket, key, keeps, current).await?;
+        let displaced = objects.displaced(bucket, key, versioning, current).await?;
         // A retry keeps the marker's id for as long as that id sorts above everything else.
-        let id = match (keeps, self.tries.last()) {
-            (Keeps::Versions, Some((_, id))) if is_in_place(*id, write) => *id,
-            (Keeps::Versions, _) => VersionId::kept(stamp),
+        let id = match (versioning, self.tries.last()) {
+            (VersioningMode::Enabled, Some((_, id))) if is_in_place(*id, write) => *id,
+            (VersioningMode::Enabled, _) => VersionId::kept(stamp),
             _ => VersionId::kept_null(stamp),
         };
         if !write.was_tried() {
@@ -80,7 +80,7 @@ impl Plan for AddMarker<'_> {
             created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
         );
         let mut rows = vec![tombstone(bucket, key, stamp)];
-        if keeps == Keeps::Versions {
+        if versioning == VersioningMode::Enabled {
             rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         }
         rows.push(self.marker(id, stamp));
@@ -110,21 +110,23 @@ impl Objects {
     /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
         check_key(&deletion.key)?;
-        let keeps = self.control.keeps(bucket.id()).await?;
-        if let (Keeps::Versions | Keeps::Null, Some(name)) = (keeps, deletion.version) {
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        if let (VersioningMode::Enabled | VersioningMode::Suspended, Some(name)) =
+            (versioning, deletion.version)
+        {
             return self.remove_version(bucket, name, &deletion, VersionKind::Any).await;
         }
         let Deletion { key, version, condition, .. } = deletion;
-        match (keeps, version) {
-            (Keeps::Nothing, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
-            (Keeps::Nothing, _) => {
-                match self.begin_if(bucket, &key, condition, keeps).await? {
+        match (versioning, version) {
+            (VersioningMode::Unversioned, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
+            (VersioningMode::Unversioned, _) => {
+                match self.begin_if(bucket, &key, condition, versioning).await? {
                     Some(write) => write.run_with_row(|stamp| tombstone(bucket, &key, stamp)).await?,
                     None => self.delete_keys(bucket, &[&key]).await?,
                 }
                 Ok(Deleted::default())
             }
-            _ => self.mark_deleted(bucket, &key, condition, keeps, None).await,
+            _ => self.mark_deleted(bucket, &key, condition, versioning, None).await,
         }
     }
 
@@ -135,11 +137,11 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         condition: Option<Condition>,
-        keeps: Keeps,
+        versioning: VersioningMode,
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
         let read = read_object(bucket, key);
-        let mut plan = AddMarker { objects: self, bucket, key, keeps, only, tries: Vec::new() };
+        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, tries: Vec::new() };
         let mut write = if let Some(condition) = condition {
             self.rows.begin_write_if(read, key, condition).await?
         } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
@@ -176,9 +178,9 @@ impl Objects {
     /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per
     /// shard.
     pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
-        let keeps = self.control.keeps(bucket.id()).await;
+        let versioning = self.control.versioning_mode(bucket.id()).await;
         let is_plain = |deletion: &Deletion| {
-            matches!(keeps, Ok(Keeps::Nothing))
+            matches!(versioning, Ok(VersioningMode::Unversioned))
                 && deletion.condition.is_none()
                 && !matches!(deletion.version, Some(VersionName::Kept(_)))
         };

@@ -6,7 +6,7 @@ use super::row::{object_row, owner, read_object};
 use super::types::{ListRequest, ObjectHead};
 use crate::blocks::read::data_of;
 use crate::control::known::NO_NULL;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
@@ -48,7 +48,7 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let fitted = |stamp| VersionId::kept(stamp);
-    id.is_name() && fitted(write.standing()) < id && id <= fitted(write.stamp())
+    id.is_versioned() && fitted(write.standing()) < id && id <= fitted(write.stamp())
 }
 
 /// The version id under which a write took effect. `tries` has the stamp and id of each of its attempts.
@@ -128,15 +128,15 @@ impl Objects {
         &self,
         bucket: &Bucket,
         key: &str,
-        keeps: Keeps,
+        versioning: VersioningMode,
         current: Option<&ObjectRow>,
     ) -> Result<Option<ObjectRow>, DomainError> {
         let row = |state| Some(kept_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
-        match keeps {
-            Keeps::Nothing => Ok(None),
+        match versioning {
+            VersioningMode::Unversioned => Ok(None),
             // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.
-            Keeps::Null => Ok(row(ObjectState::Tombstone)),
-            Keeps::Versions => {
+            VersioningMode::Suspended => Ok(row(ObjectState::Tombstone)),
+            VersioningMode::Enabled => {
                 let is_null =
                     |row: &&ObjectRow| row.live().is_some_and(|version| version.id.slot().is_none());
                 let Some(null) = current.filter(is_null) else { return Ok(None) };

@@ -3,7 +3,7 @@
 use super::Objects;
 use super::delete_version::check_lock;
 use super::types::{Deletion, VersionEntry, VersionKind, VersionName};
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::rows::all;
 use crate::rows::compare_and_set::Ended;
@@ -24,10 +24,10 @@ impl Objects {
         found: Vec<VersionEntry>,
         at_once: usize,
     ) -> Result<u64, DomainError> {
-        let keeps = self.control.keeps(bucket.id()).await?;
-        if keeps != Keeps::Nothing {
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        if versioning != VersioningMode::Unversioned {
             let mark = |entry: VersionEntry| async move {
-                self.mark_deleted(bucket, &entry.key, None, keeps, Some(entry.version.id)).await
+                self.mark_deleted(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
             };
             let marked =
                 stream::iter(found.into_iter().map(mark)).buffered(at_once).try_collect::<Vec<_>>().await?;

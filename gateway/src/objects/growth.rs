@@ -4,7 +4,7 @@
 
 use super::Objects;
 use super::types::UploadRef;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::control::usage::{Admitted, minus};
 use crate::error::DomainError;
 use crate::rows::read::Reading;
@@ -23,9 +23,11 @@ impl Objects {
         let growth = || {
             async move {
                 // With versioning enabled, the replaced object is preserved and still counts.
-                let replaced = match self.control.keeps(bucket.id()).await? {
-                    Keeps::Versions => None,
-                    Keeps::Nothing | Keeps::Null => self.size_of(bucket, key).await?,
+                let replaced = match self.control.versioning_mode(bucket.id()).await? {
+                    VersioningMode::Enabled => None,
+                    VersioningMode::Unversioned | VersioningMode::Suspended => {
+                        self.size_of(bucket, key).await?
+                    }
                 };
                 Ok(minus(more, replaced.map_or([0; 3], |size| [1, size, 0])))
             }

@@ -37,7 +37,7 @@ use crate::blocks::Blocks;
 use crate::blocks::checksum::ChecksumAlgorithm;
 use crate::control::Control;
 use crate::control::cache::Aged;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::{PART_MEMORY_BLOCKS, UPLOAD_SUMS_AGE};
 use crate::rows::Rows;
@@ -74,10 +74,10 @@ impl Objects {
     }
 
     /// A new version id: ordered by time if versioning is enabled, otherwise random.
-    pub(crate) fn new_version_in(&self, keeps: Keeps) -> VersionId {
-        match keeps {
-            Keeps::Versions => VersionId::kept(self.rows.clock.next()),
-            Keeps::Nothing | Keeps::Null => self.new_version(),
+    pub(crate) fn new_version_in(&self, versioning: VersioningMode) -> VersionId {
+        match versioning {
+            VersioningMode::Enabled => VersionId::kept(self.rows.clock.next()),
+            VersioningMode::Unversioned | VersioningMode::Suspended => self.new_version(),
         }
     }
 
@@ -107,13 +107,13 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         condition: Option<Condition>,
-        keeps: Keeps,
+        versioning: VersioningMode,
     ) -> Result<Option<ConditionalWrite>, DomainError> {
         let read = || row::read_object(bucket, key);
         // Boxed, so that these futures do not enlarge that of a plain write.
         match condition {
             Some(condition) => Box::pin(self.rows.begin_write_if(read(), key, condition)).await.map(Some),
-            None if keeps == Keeps::Nothing => Ok(None),
+            None if versioning == VersioningMode::Unversioned => Ok(None),
             None => Box::pin(self.rows.begin_write(read(), key)).await.map(Some),
         }
     }

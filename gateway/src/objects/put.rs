@@ -17,7 +17,7 @@ use super::row::{check_key, owner};
 use super::types::{PutDone, PutObject};
 use crate::blocks::body::Body;
 use crate::blocks::receive::{Target, receive};
-use crate::control::types::Keeps;
+use crate::control::types::VersioningMode;
 use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 
@@ -51,7 +51,7 @@ impl Objects {
     ) -> Result<PutDone, DomainError> {
         check_key(&put.key)?;
         let settings = self.control.settings(put.bucket.id()).await?;
-        let keeps = settings.keeps()?;
+        let versioning = settings.versioning_mode()?;
         let announced = put.checks.length;
         // If the length is known, the quota is checked before the body is read. The reservation lasts until the put
         // ends.
@@ -60,10 +60,12 @@ impl Objects {
             None => None,
         };
         let target = Target {
-            version: self.new_version_in(keeps),
+            version: self.new_version_in(versioning),
             owner: owner(&put.bucket, &put.key),
             inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),
-            whole: condition.is_none() && keeps == Keeps::Nothing && self.rows.store.is_one_node(),
+            whole: condition.is_none()
+                && versioning == VersioningMode::Unversioned
+                && self.rows.store.is_one_node(),
             algorithm: put.checks.checksum.as_ref().map(|c| c.algorithm),
         };
         // Only small objects gain from skipping the prepare. For larger ones it overlaps with the transfer of the
@@ -71,7 +73,11 @@ impl Objects {
         let is_small = announced.is_some_and(|size| size <= target.inline_max as u64);
         let goes_on_top = is_small && condition.is_none() && settings.has_no_null();
         let condition = async {
-            if goes_on_top { Ok(None) } else { self.begin_if(&put.bucket, &put.key, condition, keeps).await }
+            if goes_on_top {
+                Ok(None)
+            } else {
+                self.begin_if(&put.bucket, &put.key, condition, versioning).await
+            }
         };
         let receive = receive(&self.blocks, &target, &put.checks, body);
         let (write, received) = if judge_first {
@@ -85,10 +91,14 @@ impl Objects {
         // A body may take hours to arrive. If versioning was enabled meanwhile, the object that it replaces must be
         // preserved.
         let settings = self.control.settings(put.bucket.id()).await?;
-        let keeps = if settings.keeps()? == Keeps::Versions { Keeps::Versions } else { keeps };
+        let versioning = if settings.versioning_mode()? == VersioningMode::Enabled {
+            VersioningMode::Enabled
+        } else {
+            versioning
+        };
         let write = match write {
             None if goes_on_top && settings.has_no_null() => Write::OnTop,
-            None => self.begin_if(&put.bucket, &put.key, None, keeps).await?.into(),
+            None => self.begin_if(&put.bucket, &put.key, None, versioning).await?.into(),
             write => write.into(),
         };
         let new = NewVersion {
@@ -101,9 +111,9 @@ impl Objects {
             checksum: received.digests.checksum,
             parts: Vec::new(),
             content: received.content,
-            keeps,
+            versioning,
             import,
         };
-        self.commit(new, write, || self.new_version_in(keeps), |_| Vec::new()).await
+        self.commit(new, write, || self.new_version_in(versioning), |_| Vec::new()).await
     }
 }

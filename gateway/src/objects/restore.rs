@@ -8,7 +8,7 @@ use super::import::IMPORTED;
 use super::types::{
     CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
 };
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -87,7 +87,7 @@ impl Objects {
     /// Restores one batch of the objects under a prefix, from a listing of 1,000 versions or more, and returns where to
     /// continue.
     pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
-        if self.control.keeps(bucket.id()).await? != Keeps::Versions {
+        if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             let reason = "The bucket keeps no versions: there is nothing to go back to.";
             return Err(DomainError::BucketState { reason });
         }
@@ -168,8 +168,8 @@ impl Objects {
         let name = match change {
             Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
-                let keeps = self.control.keeps(bucket.id()).await?;
-                self.mark_deleted(bucket, &key, None, keeps, Some(version)).await?;
+                let versioning = self.control.versioning_mode(bucket.id()).await?;
+                self.mark_deleted(bucket, &key, None, versioning, Some(version)).await?;
                 return Ok(Outcome::Removed);
             }
             Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),

@@ -38,7 +38,7 @@ pub enum VersionName {
 
 impl VersionName {
     pub fn of(id: VersionId) -> Self {
-        if id.is_name() { Self::Kept(id) } else { Self::Null }
+        if id.is_versioned() { Self::Kept(id) } else { Self::Null }
     }
 }
 
@@ -55,7 +55,7 @@ impl FromStr for VersionName {
     type Err = DomainError;
 
     fn from_str(text: &str) -> Result<Self, DomainError> {
-        let id = text.parse().ok().filter(|id: &VersionId| id.is_name());
+        let id = text.parse().ok().filter(|id: &VersionId| id.is_versioned());
         match (text, id) {
             ("null", _) => Ok(Self::Null),
             (_, Some(id)) => Ok(Self::Kept(id)),

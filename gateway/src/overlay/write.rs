@@ -7,7 +7,7 @@ use super::remote::unexpected;
 use super::whiteouts::Fingerprint;
 use super::{Fetched, Origin, Overlay};
 use crate::blocks::body::Body;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::objects::purge::PurgedVersion;
@@ -185,7 +185,7 @@ impl Overlay {
             versions.extend(self.fingerprint(bucket, key, *name).await?);
         }
         // Without versioning, the origin's object is the version `null` even before it arrives.
-        let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
+        let is_versioned = self.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled;
         if !versions.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
             self.detach(bucket, origin, key).await?;
         }
@@ -214,7 +214,7 @@ impl Overlay {
     /// go with it, so they are imported first.
     async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
         let now_ms = self.env.wall_millis();
-        if self.control.keeps(bucket.id()).await? != Keeps::Versions {
+        if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             return self.whiteouts.add(bucket.id(), key, now_ms).await;
         }
         // With versioning, the date stays that of the first whiteout: nothing was imported after it.

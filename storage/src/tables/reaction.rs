@@ -148,7 +148,9 @@ impl React for ObjectRow {
     }
 
     fn displaces(&self, head: &Self) -> bool {
-        self.live().is_some_and(|version| version.id.is_name()) && head.is_live() && !head.is_kept_apart()
+        self.live().is_some_and(|version| version.id.is_versioned())
+            && head.is_live()
+            && !head.is_kept_apart()
     }
 
     fn check_change(&self, new: &Self, now_ms: u64, read: &Others<'_, Self>) -> Result<(), TablesError> {

@@ -2,7 +2,7 @@
 
 use super::authorized::Context;
 use crate::auth::AuthError;
-use crate::domain::{Bucket, Checksum, DomainError, Keeps, ObjectHead, VersionName};
+use crate::domain::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
 use crate::http::body::ResponseBody;
 use crate::limits::CONTROL_TOLD;
 use crate::s3::answer::Running;
@@ -60,7 +60,9 @@ impl Context {
         id: VersionId,
     ) -> S3Result<()> {
         // An object that is read through from an origin has no id yet.
-        if self.gateway.control.keeps(bucket.id()).await? != Keeps::Nothing && id != VersionId::default() {
+        if self.gateway.control.versioning_mode(bucket.id()).await? != VersioningMode::Unversioned
+            && id != VersionId::default()
+        {
             set(headers, "x-amz-version-id", &VersionName::of(id).to_string());
         }
         Ok(())
@@ -69,8 +71,8 @@ impl Context {
     /// The error for an object that is not there, with the delete marker that is there instead.
     pub(super) async fn missing(&self, bucket: &Bucket, error: DomainError) -> S3Error {
         let DomainError::NoSuchKey { key } = &error else { return error.into() };
-        let marker = match self.gateway.control.keeps(bucket.id()).await {
-            Ok(Keeps::Nothing) => Ok(None),
+        let marker = match self.gateway.control.versioning_mode(bucket.id()).await {
+            Ok(VersioningMode::Unversioned) => Ok(None),
             Ok(_) => self.gateway.objects.latest_marker(bucket, key).await,
             Err(error) => Err(error),
         };

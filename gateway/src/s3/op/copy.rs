@@ -5,7 +5,7 @@ use super::{
     Context, acl, lifecycle, lock, set, set_expiry, set_new_version, tags, write_checksum, xml_response,
 };
 use crate::authorize::Permit;
-use crate::domain::{Bucket, CopyObject, DomainError, Keeps, ObjectHead, UploadRef, VersionName};
+use crate::domain::{Bucket, CopyObject, DomainError, ObjectHead, UploadRef, VersionName, VersioningMode};
 use crate::http::conditional::Verdict;
 use crate::http::{date, range};
 use crate::s3::copy_source::{COPY_SOURCE, CopySource, parse_copy_source};
@@ -109,7 +109,7 @@ async fn tell_source(
     bucket: &Bucket,
     head: &ObjectHead,
 ) -> S3Result<()> {
-    if cx.gateway.control.keeps(bucket.id()).await? != Keeps::Nothing {
+    if cx.gateway.control.versioning_mode(bucket.id()).await? != VersioningMode::Unversioned {
         let name = VersionName::of(head.version.id).to_string();
         set(response.headers_mut(), "x-amz-copy-source-version-id", &name);
     }
