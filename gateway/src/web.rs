@@ -21,7 +21,7 @@ use crate::s3::op::answer_read;
 use crate::s3::operation::GET_OBJECT;
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
-use hayloft_common::schema::setting::{Elsewhere, Protocol, Website};
+use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ struct Visit<'a> {
 
 /// What a visitor gets instead of a page.
 enum Detour {
-    Redirect(Elsewhere),
+    Redirect(RedirectTarget),
     /// A `Location` as it is.
     Location(StatusCode, String),
     Error(S3Error),
@@ -194,7 +194,7 @@ fn response(asked: &HeaderMap, open: OpenObject, permit: &Permit) -> Result<Resp
     Ok(response)
 }
 
-fn redirect(visit: &Visit<'_>, to: &Elsewhere) -> Response<ResponseBody> {
+fn redirect(visit: &Visit<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     let protocol = match to.protocol {
         Some(Protocol::Https) => "https",
         None if visit.info.tls => "https",

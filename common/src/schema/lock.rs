@@ -66,7 +66,7 @@ impl Lock {
     }
 
     /// Why the version can't be deleted now, if it can't. `bypass`: the caller may end a governance, and asks for it.
-    pub fn keeps(&self, now_ms: u64, bypass: bool) -> Option<String> {
+    pub fn protection(&self, now_ms: u64, bypass: bool) -> Option<String> {
         if self.legal_hold == Some(true) {
             return Some("it is under a legal hold".to_owned());
         }
@@ -77,10 +77,10 @@ impl Lock {
 
     /// Whether `next` may take the place of the retention: a longer one of the same mode always, any other only where the version
     /// could be deleted too.
-    pub fn may_become(&self, next: Option<Retention>, now_ms: u64, bypass: bool) -> bool {
+    pub fn allows_retention(&self, next: Option<Retention>, now_ms: u64, bypass: bool) -> bool {
         let Some(have) = self.retention else { return true };
         let is_longer = next.is_some_and(|next| next.mode == have.mode && next.until_ms >= have.until_ms);
-        is_longer || Self { legal_hold: None, ..*self }.keeps(now_ms, bypass).is_none()
+        is_longer || Self { legal_hold: None, ..*self }.protection(now_ms, bypass).is_none()
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
             assert_eq!(headers[0].0, "content-type");
         }
         let damaged = [(LOCK_UNTIL.to_owned(), "soon".to_owned())];
-        assert!(Lock::of(&damaged).keeps(u64::MAX - 1, true).is_some());
+        assert!(Lock::of(&damaged).protection(u64::MAX - 1, true).is_some());
     }
 
     #[test]
@@ -121,7 +121,7 @@ mod tests {
             (Lock { legal_hold: Some(true), retention: None }, 0, true, true),
             (Lock { legal_hold: Some(false), retention: None }, 0, false, false),
         ] {
-            assert_eq!(lock.keeps(now_ms, bypass).is_some(), is_kept, "{lock:?} {now_ms} {bypass}");
+            assert_eq!(lock.protection(now_ms, bypass).is_some(), is_kept, "{lock:?} {now_ms} {bypass}");
         }
     }
 
@@ -140,7 +140,7 @@ mod tests {
             (lock(Compliance, 10), None, true, false),
             (lock(Compliance, 4), None, false, true),
         ] {
-            assert_eq!(have.may_become(next, 5, bypass), may, "{have:?} {next:?} {bypass}");
+            assert_eq!(have.allows_retention(next, 5, bypass), may, "{have:?} {next:?} {bypass}");
         }
     }
 }

@@ -68,7 +68,7 @@ fn differences(ours: &Headers, theirs: &Headers, now_ms: u64) -> Vec<String> {
         found.push("the tags differ".into());
     }
     let (here, there) = (Lock::of(ours), Lock::of(theirs));
-    if !there.may_become(here.retention, now_ms, false) {
+    if !there.allows_retention(here.retention, now_ms, false) {
         found.push("its retention here is missing, shorter or of another mode".into());
     }
     if there.legal_hold == Some(true) && here.legal_hold != Some(true) {

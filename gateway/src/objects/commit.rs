@@ -260,16 +260,16 @@ impl Objects {
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
-        tries: &[(Stamp, VersionId)],
+        attempts: &[(Stamp, VersionId)],
     ) -> Result<(), DomainError> {
         // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
         // reuses the token with a different body is not a retry of it, and must not report success.
-        let earlier = write.row().filter(|row| tries.is_empty() && write.written() == Some(row.stamp));
+        let earlier = write.row().filter(|row| attempts.is_empty() && write.written() == Some(row.stamp));
         if earlier.and_then(ObjectRow::live).is_some_and(|stored| stored.etag != prepared.version.etag) {
             return Err(DomainError::Conflict);
         }
-        prepared.version.id = id_written(write, tries).unwrap_or(prepared.version.id);
-        self.end_tries(prepared.bucket, prepared.key, tries, prepared.version.id).await
+        prepared.version.id = id_written(write, attempts).unwrap_or(prepared.version.id);
+        self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await
     }
 
     /// Commits as [`Write::OnTop`] describes. If nodes refuse the plain write, it becomes the first attempt of a
@@ -290,19 +290,19 @@ impl Objects {
         self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
     }
 
-    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `tries`
+    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `attempts`
     /// has the stamp and version id of each attempt that was sent already.
     async fn commit_if(
         &self,
         prepared: &mut Prepared<'_>,
         mut write: ConditionalWrite,
-        tries: Vec<(Stamp, VersionId)>,
+        attempts: Vec<(Stamp, VersionId)>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
-        let mut plan = CommitVersion { objects: self, prepared, tries, fresh, others };
+        let mut plan = CommitVersion { objects: self, prepared, attempts, fresh, others };
         match write.run(&mut plan).await? {
-            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.tries).await,
+            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
             Outcome::Aborted(error) => Err(error),
         }
     }
@@ -314,7 +314,7 @@ struct CommitVersion<'a, 'p, F, O> {
     objects: &'a Objects,
     prepared: &'a mut Prepared<'p>,
     /// The stamp and version id of each attempt that some node may hold.
-    tries: Vec<(Stamp, VersionId)>,
+    attempts: Vec<(Stamp, VersionId)>,
     fresh: &'a F,
     others: &'a O,
 }
@@ -349,12 +349,12 @@ where
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         // If no node can hold an earlier attempt, there is nothing of it to clean up.
         if !write.was_tried() {
-            self.tries.clear();
+            self.attempts.clear();
         }
-        self.tries.push((stamp, version.id));
+        self.attempts.push((stamp, version.id));
         // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
         if version.id.is_versioned() && !self.objects.blocks.config.leaves_tries {
-            let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
+            let slots = self.attempts.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(
                 slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
             );

@@ -289,7 +289,7 @@ impl Objects {
         };
         let chosen = choose(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
-        let _room = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
+        let _reservation = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
         let early = if early.are_in(&chosen) { early } else { self.nothing_early(target) };
         let version = early.version;
         let referred = self.gather(target, &chosen, &early).await?;

@@ -48,7 +48,7 @@ impl Objects {
         condition: Option<impl Into<Condition> + Send>,
     ) -> Result<PutDone, DomainError> {
         check_key(&copy.key)?;
-        let _room = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
+        let _reservation = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
         let versioning = self.control.versioning_mode(copy.bucket.id()).await?;
         // Generated before the write begins, because the time in a version id must not be later than the write's
         // ballot.

@@ -44,7 +44,7 @@ struct AddMarker<'a> {
     /// Aborts unless this version is still the current object.
     only: Option<VersionId>,
     /// The stamp and marker id of each attempt that some node may hold.
-    tries: Vec<(Stamp, VersionId)>,
+    attempts: Vec<(Stamp, VersionId)>,
 }
 
 impl AddMarker<'_> {
@@ -65,17 +65,17 @@ impl Plan for AddMarker<'_> {
         }
         let displaced = objects.displaced(bucket, key, versioning, current).await?;
         // A retry keeps the marker's id for as long as that id sorts above everything else.
-        let id = match (versioning, self.tries.last()) {
+        let id = match (versioning, self.attempts.last()) {
             (VersioningMode::Enabled, Some((_, id))) if is_in_place(*id, write) => *id,
             (VersioningMode::Enabled, _) => VersionId::kept(stamp),
             _ => VersionId::kept_null(stamp),
         };
         if !write.was_tried() {
-            self.tries.clear();
+            self.attempts.clear();
         }
-        self.tries.push((stamp, id));
+        self.attempts.push((stamp, id));
         let created =
-            self.tries.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
+            self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
         write.restore_on_abort(
             created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
         );
@@ -141,7 +141,7 @@ impl Objects {
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
         let read = read_object(bucket, key);
-        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, tries: Vec::new() };
+        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
             self.rows.begin_write_if(read, key, condition).await?
         } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
@@ -150,15 +150,15 @@ impl Objects {
             let (stamp, write) = self.rows.write_optimistically(read, key, rows).await?;
             let id = VersionId::kept(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
-            plan.tries.push((stamp, id));
+            plan.attempts.push((stamp, id));
             write
         } else {
             self.rows.begin_write(read, key).await?
         };
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
-        let marker = id_written(&write, &plan.tries);
+        let marker = id_written(&write, &plan.attempts);
         if let Some(id) = marker {
-            self.end_tries(bucket, key, &plan.tries, id).await?;
+            self.delete_other_attempts(bucket, key, &plan.attempts, id).await?;
         }
         Ok(Deleted { marker: marker.map(VersionName::of) })
     }

@@ -79,7 +79,7 @@ impl Plan for RemoveVersion<'_> {
 /// Fails if a retention or legal hold protects the version. `bypass` overrides a governance retention.
 pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(), DomainError> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
-    let why = detail.and_then(|detail| Lock::of(&detail.headers).keeps(now_ms, bypass));
+    let why = detail.and_then(|detail| Lock::of(&detail.headers).protection(now_ms, bypass));
     why.map_or(Ok(()), |why| Err(DomainError::Locked { key: row.key.clone(), why }))
 }
 
@@ -89,7 +89,7 @@ impl Objects {
         let now_ms = self.rows.env.wall_millis();
         let change = |headers: &mut Headers| {
             let lock = Lock::of(headers);
-            if lock.keeps(now_ms, true).is_none() {
+            if lock.protection(now_ms, true).is_none() {
                 Lock { retention: None, ..lock }.set(headers);
             }
             Ok(())

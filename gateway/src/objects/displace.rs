@@ -51,17 +51,17 @@ pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
     id.is_versioned() && fitted(write.standing()) < id && id <= fitted(write.stamp())
 }
 
-/// The version id under which a write took effect. `tries` has the stamp and id of each of its attempts.
-pub(super) fn id_written(write: &ConditionalWrite, tries: &[(Stamp, VersionId)]) -> Option<VersionId> {
+/// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
+pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId)]) -> Option<VersionId> {
     let Some(stamp) = write.written() else {
         // No accept is known to have succeeded, but the version of one attempt was found as the current object.
         let object = write.row()?.live()?.id;
-        return tries.iter().any(|(_, id)| *id == object).then_some(object);
+        return attempts.iter().any(|(_, id)| *id == object).then_some(object);
     };
-    let of_try = tries.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
+    let of_attempt = attempts.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
     // An earlier request with the same idempotency token may have written the row, possibly through another gateway.
     let before = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
-    of_try.or(before.map(|version| version.id))
+    of_attempt.or(before.map(|version| version.id))
 }
 
 impl Objects {
@@ -80,15 +80,15 @@ impl Objects {
 
     /// Deletes the versions that a write's attempts created, except `id`, the one that took effect. Must be called only
     /// when that outcome is certain, because an attempt that seemed to have failed can still take effect.
-    pub(super) async fn end_tries(
+    pub(super) async fn delete_other_attempts(
         &self,
         bucket: &Bucket,
         key: &str,
-        tries: &[(Stamp, VersionId)],
+        attempts: &[(Stamp, VersionId)],
         id: VersionId,
     ) -> Result<(), DomainError> {
         let mut slots: Vec<Slot> =
-            tries.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
+            attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
         slots.dedup();
         if slots.is_empty() || self.blocks.config.leaves_tries {

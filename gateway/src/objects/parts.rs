@@ -105,7 +105,7 @@ impl Objects {
         body: Body,
     ) -> Result<PartDone, DomainError> {
         let number = part_number(number)?;
-        let mut _room = match checks.length {
+        let mut _reservation = match checks.length {
             Some(size) => self.admit_part(&upload, number, size).await?,
             None => None,
         };
@@ -135,7 +135,7 @@ impl Objects {
         };
         let (received, _) = tokio::try_join!(receive(&self.blocks, &target, &checks, body), look)?;
         if checks.length.is_none() {
-            _room = self.admit_part(&upload, number, received.size).await?;
+            _reservation = self.admit_part(&upload, number, received.size).await?;
         }
         let part = NewPart {
             id: target.version,
@@ -224,7 +224,7 @@ impl Objects {
         if size > MAX_PUT_SIZE {
             return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
         }
-        let _room = self.admit_part(&upload, number, size).await?;
+        let _reservation = self.admit_part(&upload, number, size).await?;
         let open: OpenUpload = self.open_upload(&upload).await?;
         let algorithm = open.checksum.map(|(algorithm, _)| algorithm);
         let (id, owner) = (self.new_version(), part_owner(&upload, number));

@@ -55,7 +55,7 @@ impl Objects {
         let announced = put.checks.length;
         // If the length is known, the quota is checked before the body is read. The reservation lasts until the put
         // ends.
-        let mut _room = match announced {
+        let mut _reservation = match announced {
             Some(size) => self.admit_object(&put.bucket, &put.key, size).await?,
             None => None,
         };
@@ -86,7 +86,7 @@ impl Objects {
             tokio::try_join!(condition, receive)?
         };
         if announced.is_none() {
-            _room = self.admit_object(&put.bucket, &put.key, received.size).await?;
+            _reservation = self.admit_object(&put.bucket, &put.key, received.size).await?;
         }
         // A body may take hours to arrive. If versioning was enabled meanwhile, the object that it replaces must be
         // preserved.

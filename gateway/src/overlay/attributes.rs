@@ -66,7 +66,9 @@ impl Overlay {
 /// The lock of an imported version. Without a retention in force it gets the bucket's default, as any new version does. The error says
 /// why it is locked, if the bucket could not enforce that.
 fn lock_here(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
-    let Some(setting) = setting else { return there.keeps(now_ms, false).map_or(Ok(Lock::default()), Err) };
+    let Some(setting) = setting else {
+        return there.protection(now_ms, false).map_or(Ok(Lock::default()), Err);
+    };
     let in_force = there.retention.filter(|retention| retention.until_ms > now_ms);
     Ok(Lock { retention: in_force.or(setting.retention(now_ms)).or(there.retention), ..there })
 }

@@ -34,7 +34,7 @@ pub(super) fn check(
         other.is_some_and(|other| lock_of(other) == lock)
     };
     let why = match new.live().filter(|new| new.id == version.id) {
-        Some(same) if lock.may_become(lock_of(same).retention, now_ms, true) => None,
+        Some(same) if lock.allows_retention(lock_of(same).retention, now_ms, true) => None,
         Some(_) => Some("its retention can be made longer only".to_owned()),
         // The version `null` moves to a row of its own when it is replaced.
         None if old.is_current()
@@ -42,7 +42,7 @@ pub(super) fn check(
         {
             None
         }
-        None => lock.keeps(now_ms, false),
+        None => lock.protection(now_ms, false),
     };
     why.map_or(Ok(()), |why| Err(TablesError::Locked { why }))
 }

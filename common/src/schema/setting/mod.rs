@@ -33,7 +33,7 @@ pub use ownership::ObjectOwnership;
 pub use snapshots::{Schedule, Snapshot};
 pub use tagging::{Tag, TagSet};
 pub use versioning::VersioningStatus;
-pub use website::{Elsewhere, Protocol};
+pub use website::{Protocol, RedirectTarget};
 
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::capability::Requirement;

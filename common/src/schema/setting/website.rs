@@ -86,7 +86,7 @@ pub struct Redirect {
 
 /// Where a visitor is sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct RedirectTarget {
     pub code: u16,
     /// None: as he came.
     pub protocol: Option<Protocol>,
@@ -174,7 +174,7 @@ impl RoutingRule {
         is_code && key_prefix_equals.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
-    fn lead(&self, key: &str) -> Elsewhere {
+    fn lead(&self, key: &str) -> RedirectTarget {
         let Redirect { protocol, host_name, replace_key_prefix_with, replace_key_with, http_redirect_code } =
             &self.redirect;
         let prefix = self.condition.as_ref().and_then(|c| c.key_prefix_equals.as_deref()).unwrap_or_default();
@@ -185,7 +185,13 @@ impl RoutingRule {
             (None, None) => (String::new(), key),
         };
         let code = http_redirect_code.as_ref().and_then(|code| code.parse().ok()).unwrap_or(301);
-        Elsewhere { code, protocol: *protocol, host: host_name.clone(), replacement, key: key.to_owned() }
+        RedirectTarget {
+            code,
+            protocol: *protocol,
+            host: host_name.clone(),
+            replacement,
+            key: key.to_owned(),
+        }
     }
 }
 
@@ -201,10 +207,16 @@ impl Website {
     }
 
     /// Where a visitor is sent who asks for a key, before it is looked for, or after that gave an error.
-    pub fn redirect(&self, key: &str, error: Option<u16>) -> Option<Elsewhere> {
+    pub fn redirect(&self, key: &str, error: Option<u16>) -> Option<RedirectTarget> {
         if let Some(Host { host_name, protocol }) = &self.redirect_all_requests_to {
             let (host, key) = (Some(host_name.clone()), key.to_owned());
-            return Some(Elsewhere { code: 301, protocol: *protocol, host, replacement: String::new(), key });
+            return Some(RedirectTarget {
+                code: 301,
+                protocol: *protocol,
+                host,
+                replacement: String::new(),
+                key,
+            });
         }
         self.rules().iter().find(|rule| rule.applies(key, error)).map(|rule| rule.lead(key))
     }
@@ -236,7 +248,7 @@ mod tests {
             ["index.html", "a/index.html", "a", "a/b.png"]
         );
         let to = |code, protocol, host: Option<&str>, replacement: &str, key: &str| {
-            Some(Elsewhere {
+            Some(RedirectTarget {
                 code,
                 protocol,
                 host: host.map(str::to_owned),

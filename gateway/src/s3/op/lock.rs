@@ -116,7 +116,7 @@ pub(in crate::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3
     let bypass = bypasses(&cx, cx.permit()?)?;
     let change = |headers: &mut Headers| {
         let lock = Lock::of(headers);
-        if !lock.may_become(next, now_ms, bypass) {
+        if !lock.allows_retention(next, now_ms, bypass) {
             let why = "its retention can be made longer only".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }

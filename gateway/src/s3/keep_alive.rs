@@ -15,20 +15,20 @@ use std::io;
 use std::time::Duration;
 
 /// How long to wait for the result before sending the headers. Proxies time out after a minute, and some clients after 30 seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_DELAY: Duration = Duration::from_secs(15);
 /// The interval between keep-alive bytes.
-const BEAT: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The XML declaration. It must precede any whitespace, so it is sent with the headers.
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// The request details that an error document includes.
-pub(super) struct Where {
+pub(super) struct ErrorContext {
     pub(super) path: String,
     pub(super) id: String,
     pub(super) region: String,
 }
 
-impl Where {
+impl ErrorContext {
     /// The result or error document, without the XML declaration that has already been sent.
     fn document(&self, done: S3Result<S3Response>) -> Bytes {
         let place = Place { path: &self.path, request_id: &self.id, region: &self.region, is_head: false };
@@ -42,15 +42,15 @@ impl Where {
 }
 
 /// Awaits an operation, and switches to a keep-alive response if it takes long.
-pub(super) async fn answer(mut running: Running, at: Where) -> S3Result<S3Response> {
-    if let Ok(done) = tokio::time::timeout(PATIENCE, &mut running).await {
+pub(super) async fn respond(mut running: Running, context: ErrorContext) -> S3Result<S3Response> {
+    if let Ok(done) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut running).await {
         return done;
     }
-    let rest = stream::unfold(Some((running, at)), |state| async move {
-        let (mut running, at) = state?;
-        Some(match tokio::time::timeout(BEAT, &mut running).await {
-            Err(_) => (Ok(Bytes::from_static(b" ")), Some((running, at))),
-            Ok(done) => (Ok::<_, io::Error>(at.document(done)), None),
+    let rest = stream::unfold(Some((running, context)), |state| async move {
+        let (mut running, context) = state?;
+        Some(match tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut running).await {
+            Err(_) => (Ok(Bytes::from_static(b" ")), Some((running, context))),
+            Ok(done) => (Ok::<_, io::Error>(context.document(done)), None),
         })
     });
     let first = stream::iter([Ok(Bytes::from_static(DECLARATION))]);
@@ -72,8 +72,8 @@ mod tests {
             tokio::time::sleep(pause).await;
             done
         });
-        let at = Where { path: "/b/k".into(), id: "ID".into(), region: "r".into() };
-        match answer(running, at).await {
+        let context = ErrorContext { path: "/b/k".into(), id: "ID".into(), region: "r".into() };
+        match respond(running, context).await {
             Err(error) => (Err(error), String::new()),
             Ok(response) => {
                 let text = response.into_body().collect().await.unwrap().to_bytes();
@@ -89,13 +89,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_takes_long_gives_signs_of_life() {
-        assert!(after(BEAT, Ok(document())).await.1.ends_with("?>\n<Done></Done>"));
-        let (_, late) = after(PATIENCE + 2 * BEAT + BEAT / 2, Ok(document())).await;
+    async fn a_slow_operation_sends_keep_alive_bytes() {
+        assert!(after(KEEP_ALIVE_INTERVAL, Ok(document())).await.1.ends_with("?>\n<Done></Done>"));
+        let (_, late) =
+            after(KEEP_ALIVE_DELAY + 2 * KEEP_ALIVE_INTERVAL + KEEP_ALIVE_INTERVAL / 2, Ok(document())).await;
         assert!(late.ends_with("?>\n  <Done></Done>"), "{late:?}");
         let failed = || Err(S3Error::new(Code::SlowDown, "busy"));
-        assert!(after(BEAT, failed()).await.0.is_err());
-        let (done, late) = after(PATIENCE + BEAT / 2, failed()).await;
+        assert!(after(KEEP_ALIVE_INTERVAL, failed()).await.0.is_err());
+        let (done, late) = after(KEEP_ALIVE_DELAY + KEEP_ALIVE_INTERVAL / 2, failed()).await;
         assert!(done.is_ok() && late.contains("?>\n<Error><Code>SlowDown</Code>"), "{late:?}");
     }
 }
