@@ -24,6 +24,7 @@ pub mod limits;
 pub mod map;
 pub mod md5;
 pub mod network;
+pub mod percent;
 pub mod policy;
 pub mod sample;
 pub mod schema;

@@ -11,7 +11,6 @@ pub mod date;
 pub mod io;
 pub mod observe;
 mod pace;
-pub mod percent;
 mod places;
 pub mod proxies;
 pub mod query;
@@ -20,3 +19,5 @@ pub mod server;
 pub mod tls;
 mod trust;
 pub mod vhost;
+
+pub use hayloft_common::percent;
