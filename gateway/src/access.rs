@@ -32,15 +32,6 @@ const OF_OBJECTS: &[&str] = &[
 /// What an owner can't be denied.
 const MENDING: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
-/// The name of an object's ACL among its stored headers. It is never returned with them.
-pub const ACL: &str = "x-amz-acl";
-
-/// The ACL of an object with these stored headers.
-pub fn acl_of(headers: &[(String, String)]) -> AccessList {
-    let stored = headers.iter().find(|(name, _)| name == ACL);
-    stored.and_then(|(_, acl)| acl.parse().ok()).unwrap_or_default()
-}
-
 /// What the settings of a bucket say of who may use it.
 #[derive(Debug, Default)]
 pub struct Rules {

@@ -126,9 +126,8 @@ impl Visit<'_> {
         let key = self.site.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
-                let redirect = open.head.headers().iter().find(|(name, _)| name == REDIRECT);
-                if let Some((_, to)) = redirect {
-                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.clone()));
+                if let Some(to) = open.head.metadata().header(REDIRECT) {
+                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
                 }
                 Ok(response(&self.parts.headers, open, &permit)?)
             }
@@ -164,7 +163,7 @@ impl Visit<'_> {
             Err(DomainError::NoSuchKey { .. }) => return Err(refusal(permit.denied())),
             Err(error) => return Err(conceal::error(&permit, error.into())),
         };
-        permit.check_object(open.head.headers()).map_err(refusal)?;
+        permit.check_object(open.head.metadata()).map_err(refusal)?;
         Ok((open, permit))
     }
 

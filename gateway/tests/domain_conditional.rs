@@ -4,7 +4,7 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
 use futures::future::join_all;
-use hayloft_common::schema::{BlockOwner, KeyId};
+use hayloft_common::schema::{BlockOwner, KeyId, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
     Mark, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone, UploadRef,
@@ -183,7 +183,7 @@ async fn copies_depend_on_what_is_in_their_place() {
         let key = format!("to-{size}");
         put(gateway, &bucket, "from", &data).await.unwrap();
         let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-        let copy = || CopyObject { bucket: bucket.clone(), key: key.clone(), headers: None, checksum: None };
+        let copy = || CopyObject { bucket: bucket.clone(), key: key.clone(), metadata: None, checksum: None };
         let copy_if = |condition| gateway.objects.copy_if(&source, copy(), Some(condition));
         assert!(is_404(&copy_if(etag("x")).await));
         let made = copy_if(Precondition::Absent).await.unwrap();
@@ -196,7 +196,12 @@ async fn copies_depend_on_what_is_in_their_place() {
 
 /// An upload with one part, and how to complete it.
 async fn upload(gateway: &Arc<Gateway>, bucket: &Arc<Bucket>, data: &[u8]) -> CompleteUpload {
-    let create = CreateUpload { bucket: bucket.clone(), key: "k".into(), headers: vec![], checksum: None };
+    let create = CreateUpload {
+        bucket: bucket.clone(),
+        key: "k".into(),
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+    };
     let id = gateway.objects.create_upload(create).await.unwrap();
     let target = UploadRef { bucket: bucket.clone(), key: "k".into(), upload: id };
     let checks = BodyChecks { length: Some(data.len() as u64), ..BodyChecks::default() };

@@ -2,7 +2,7 @@
 use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
-use hayloft_common::schema::{KeyId, Permissions};
+use hayloft_common::schema::{KeyId, ObjectMetadata, Permissions};
 use hayloft_gateway::domain::{
     CreateUpload, DomainError, Gateway, KeyChange, ListUploads, NewBucket, NewKey, Right,
 };
@@ -52,7 +52,7 @@ async fn a_deleted_bucket_takes_its_open_uploads_along() {
     let bucket = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
     for n in 0..40 {
         let (bucket, key) = (bucket.clone(), format!("{}", n % 30));
-        let create = CreateUpload { bucket, key, headers: vec![], checksum: None };
+        let create = CreateUpload { bucket, key, metadata: ObjectMetadata::default(), checksum: None };
         gateway.objects.create_upload(create).await.unwrap();
     }
     let open = async || {

@@ -5,7 +5,8 @@ use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
-use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, VersioningStatus};
+use hayloft_common::schema::setting::{self, Lifecycle, Setting as _, TagSet, VersioningStatus};
+use hayloft_common::schema::{Lock, ObjectMetadata, Retention, RetentionMode};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CreateUpload, Deletion, Gateway, ListUploads, ListVersions, Listed, NewBucket,
     PutObject,
@@ -135,16 +136,22 @@ async fn tags_and_uploads() {
     )
     .await;
     for (key, tags) in [("a", "keep=no"), ("b", "keep=yes")] {
+        let mut metadata = ObjectMetadata::default();
+        metadata.set_tags(&TagSet::from_header(tags).unwrap());
         let put = PutObject {
             bucket: yard.bucket.clone(),
             key: key.to_owned(),
-            headers: vec![("x-amz-tagging".into(), tags.into())],
+            metadata,
             checks: BodyChecks::default(),
         };
         yard.gateway.objects.put(put, body_of(b"x", 1)).await.unwrap();
     }
-    let create =
-        CreateUpload { bucket: yard.bucket.clone(), key: "u".into(), headers: Vec::new(), checksum: None };
+    let create = CreateUpload {
+        bucket: yard.bucket.clone(),
+        key: "u".into(),
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+    };
     yard.gateway.objects.create_upload(create).await.unwrap();
     yard.after(3).await;
     assert!(!yard.has("a").await && yard.has("b").await);
@@ -164,13 +171,13 @@ async fn old_versions_go_and_locked_ones_stay() {
         yard.put("k").await;
     }
     yard.put("gone").await;
+    let mut metadata = ObjectMetadata::default();
+    let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms: YEARS_10_MS as u64 * 10 });
+    metadata.set_lock(Lock { retention, legal_hold: None });
     let locked = PutObject {
         bucket: yard.bucket.clone(),
         key: "locked".into(),
-        headers: vec![
-            ("x-amz-object-lock-mode".into(), "COMPLIANCE".into()),
-            ("x-amz-object-lock-retain-until-date".into(), write_iso(YEARS_10_MS as u64 * 10)),
-        ],
+        metadata,
         checks: BodyChecks::default(),
     };
     yard.gateway.objects.put(locked, body_of(b"x", 1)).await.unwrap();

@@ -2,6 +2,7 @@
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::id::UploadId;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     Bucket, CreateUpload, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadRef, UploadStart,
 };
@@ -162,8 +163,12 @@ async fn uploads_are_listed_by_key_and_id_until_closed() {
     let mut open: Vec<(String, UploadId)> = Vec::new();
     for n in 0..30 {
         let key = format!("{}/{}", n % 3, n % 5);
-        let create =
-            CreateUpload { bucket: bucket.clone(), key: key.clone(), headers: vec![], checksum: None };
+        let create = CreateUpload {
+            bucket: bucket.clone(),
+            key: key.clone(),
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+        };
         let upload = gateway.objects.create_upload(create).await.unwrap();
         if n % 4 == 0 {
             gateway.objects.abort_upload(&UploadRef { bucket: bucket.clone(), key, upload }).await.unwrap();

@@ -4,6 +4,7 @@
 use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
 use crate::replicas::Replicas;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CopyObject, CreateUpload, DomainError, Gateway, ListRequest, ListStart, ListUploads,
     Listed, NewBucket, UploadRef,
@@ -327,8 +328,12 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
     for seed in 0..60 {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
-        let create =
-            || CreateUpload { bucket: bucket.clone(), key: "k/1".into(), headers: vec![], checksum: None };
+        let create = || CreateUpload {
+            bucket: bucket.clone(),
+            key: "k/1".into(),
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+        };
         let upload = gateway.objects.create_upload(create()).await.unwrap();
         let upload = UploadRef { bucket: bucket.clone(), key: "k/1".into(), upload };
         store.set_torn(255);
@@ -351,7 +356,7 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
                     let copy = CopyObject {
                         bucket: bucket.clone(),
                         key: "copy".into(),
-                        headers: None,
+                        metadata: None,
                         checksum: None,
                     };
                     gateway.objects.copy(&head, copy).await.unwrap();

@@ -1,7 +1,7 @@
 //! Multipart uploads: parts replaced, named wrongly, copied; completes repeated and raced.
 use crate::domain_support::*;
 use crate::replicas::Replicas;
-use hayloft_common::schema::ChecksumKind;
+use hayloft_common::schema::{ChecksumKind, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart,
     PartDone, PutDone, UploadRef,
@@ -24,8 +24,8 @@ fn large() -> DomainConfig {
 type Sum = Option<(ChecksumAlgorithm, ChecksumKind)>;
 
 async fn begin(gateway: &Arc<Gateway>, bucket: &Arc<Bucket>, checksum: Sum) -> UploadRef {
-    let headers = vec![("x-amz-meta-a".to_owned(), "b".to_owned())];
-    let create = CreateUpload { bucket: bucket.clone(), key: "big".into(), headers, checksum };
+    let metadata = ObjectMetadata::from_headers(vec![("x-amz-meta-a".to_owned(), "b".to_owned())]);
+    let create = CreateUpload { bucket: bucket.clone(), key: "big".into(), metadata, checksum };
     let upload = gateway.objects.create_upload(create).await.unwrap();
     UploadRef { bucket: bucket.clone(), key: "big".into(), upload }
 }
@@ -84,7 +84,10 @@ async fn an_upload_becomes_one_object_of_the_parts_named() {
         gateway.objects.head(&bucket, "big", Some(3)).await,
         Err(DomainError::NoSuchPart { number: 3 })
     ));
-    assert_eq!(gateway.objects.head(&bucket, "big", None).await.unwrap().headers()[0].0, "x-amz-meta-a");
+    assert_eq!(
+        gateway.objects.head(&bucket, "big", None).await.unwrap().metadata().header("x-amz-meta-a"),
+        Some("b")
+    );
     let head = gateway.objects.head(&bucket, "big", None).await.unwrap();
     assert_eq!(store.referred(head.version.id).len(), whole.len().div_ceil(64 << 10) + 1);
 
@@ -203,7 +206,7 @@ async fn composite_checksums_are_over_those_of_the_parts() {
     let create = CreateUpload {
         bucket: bucket.clone(),
         key: "k".into(),
-        headers: vec![],
+        metadata: ObjectMetadata::default(),
         checksum: Some((ChecksumAlgorithm::Sha1, ChecksumKind::FullObject)),
     };
     assert!(matches!(gateway.objects.create_upload(create).await, Err(DomainError::InvalidArgument { .. })));

@@ -4,7 +4,7 @@ use crate::domain_support::*;
 use crate::replicas::Replicas;
 use crate::waiting::until;
 use futures::StreamExt as _;
-use hayloft_common::schema::ObjectData;
+use hayloft_common::schema::{ObjectData, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyError, BodyFault, ChecksumAlgorithm, ChecksumRequest, CopyObject, DomainError, Expected,
 };
@@ -26,7 +26,7 @@ async fn every_size_comes_back_as_it_was_put() {
             assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), data, "{size} bytes");
             let head = gateway.objects.head(&bucket, "k", None).await.unwrap();
             assert_eq!((head.version.size, head.version.etag.as_str()), (size as u64, done.etag.as_str()));
-            assert_eq!(head.headers()[0].1, "text/x-test");
+            assert_eq!(head.metadata().header("content-type"), Some("text/x-test"));
             let inline = matches!(head.version.detail.unwrap().data, ObjectData::Inline(_));
             assert_eq!(inline, size <= 100, "{size} bytes");
         }
@@ -293,7 +293,7 @@ async fn a_copy_is_an_object_of_its_own() {
         let copy = CopyObject {
             bucket: bucket.clone(),
             key: "to".into(),
-            headers: Some(vec![("content-type".into(), "other".into())]),
+            metadata: Some(ObjectMetadata::from_headers(vec![("content-type".into(), "other".into())])),
             checksum: Some(ChecksumAlgorithm::Sha256),
         };
         let done = gateway.objects.copy(&source, copy).await.unwrap();
@@ -302,7 +302,7 @@ async fn a_copy_is_an_object_of_its_own() {
         gateway.objects.delete(&bucket, "from").await.unwrap();
         store.collect();
         let head = gateway.objects.head(&bucket, "to", None).await.unwrap();
-        assert_eq!(head.headers()[0].1, "other");
+        assert_eq!(head.metadata().header("content-type"), Some("other"));
         assert_eq!(head.checksum().unwrap().value.len(), 32);
         assert_ne!(head.version.id, source.version.id);
         assert_eq!(get(&gateway, &bucket, "to").await.unwrap(), data);
@@ -313,7 +313,7 @@ async fn a_copy_is_an_object_of_its_own() {
     store.spoil_blocks(1, true);
     store.spoil_blocks(2, true);
     let source = gateway.objects.head(&bucket, "to", None).await.unwrap();
-    let copy = CopyObject { bucket: bucket.clone(), key: "to2".into(), headers: None, checksum: None };
+    let copy = CopyObject { bucket: bucket.clone(), key: "to2".into(), metadata: None, checksum: None };
     assert!(matches!(gateway.objects.copy(&source, copy).await, Err(DomainError::Damaged { .. })));
     assert!(matches!(get(&gateway, &bucket, "to2").await, Err(DomainError::NoSuchKey { .. })));
 }
@@ -329,7 +329,7 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
     // The one that has them hears of references late.
     store.set_stale(2, 255);
     let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-    let copy = CopyObject { bucket: bucket.clone(), key: "to".into(), headers: None, checksum: None };
+    let copy = CopyObject { bucket: bucket.clone(), key: "to".into(), metadata: None, checksum: None };
     gateway.objects.copy(&source, copy).await.unwrap();
     store.set_dead(2, true);
     assert_eq!(get(&gateway, &bucket, "to").await.unwrap(), data);

@@ -4,7 +4,7 @@ use crate::replicas::Replicas;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::k2v::Context;
-use hayloft_common::schema::{KeyId, Quotas};
+use hayloft_common::schema::{KeyId, ObjectMetadata, Quotas};
 use hayloft_gateway::domain::{
     BodyChecks, BodyError, BodyFault, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
     NamedPart, NewKey, Right, UploadRef,
@@ -75,7 +75,7 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
     put(g, &bucket, "a", &[2; 600]).await.unwrap();
     let head = g.objects.head(&bucket, "b", None).await.unwrap();
     let copy =
-        |key: &str| CopyObject { bucket: bucket.clone(), key: key.into(), headers: None, checksum: None };
+        |key: &str| CopyObject { bucket: bucket.clone(), key: key.into(), metadata: None, checksum: None };
     assert_eq!(refused(g.objects.copy(&head, copy("d")).await), (3, 3, 1));
     assert_eq!(refused(g.objects.copy(&head, copy("c")).await), (900, 1000, 300));
     assert_eq!(get(g, &bucket, "c").await.unwrap(), b"");
@@ -184,7 +184,7 @@ async fn uploads_in_parts_are_refused_before_they_are_in_vain() {
     let create = |key: &str| CreateUpload {
         bucket: bucket.clone(),
         key: key.into(),
-        headers: Vec::new(),
+        metadata: ObjectMetadata::default(),
         checksum: None,
     };
     let put_part = async |upload: &UploadRef, number: u32, len: usize| {

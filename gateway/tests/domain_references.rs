@@ -5,6 +5,7 @@ use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, CreateUpload, DomainError, Gateway, NamedPart, PutDone, UploadRef,
 };
@@ -93,8 +94,12 @@ async fn a_version_whose_blocks_are_gone_is_not_committed() {
 #[tokio::test(start_paused = true)]
 async fn a_part_whose_references_are_old_gets_a_new_id_and_so_does_what_it_is_completed_to() {
     let world = world(2);
-    let create =
-        CreateUpload { bucket: world.bucket.clone(), key: "k".into(), headers: vec![], checksum: None };
+    let create = CreateUpload {
+        bucket: world.bucket.clone(),
+        key: "k".into(),
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+    };
     let upload = world.gateway.objects.create_upload(create).await.unwrap();
     let target = UploadRef { bucket: world.bucket.clone(), key: "k".into(), upload };
     let stop = |call| {
@@ -167,8 +172,12 @@ async fn a_complete_that_got_no_answer_is_never_denied() {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), bucket(1));
         put(&gateway, &bucket, "k", b"before").await.unwrap();
-        let create =
-            CreateUpload { bucket: bucket.clone(), key: "k".into(), headers: vec![], checksum: None };
+        let create = CreateUpload {
+            bucket: bucket.clone(),
+            key: "k".into(),
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+        };
         let upload = gateway.objects.create_upload(create).await.unwrap();
         let target = UploadRef { bucket: bucket.clone(), key: "k".into(), upload };
         let data = noise(3000, seed);

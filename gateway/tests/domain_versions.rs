@@ -259,7 +259,7 @@ async fn what_many_do_at_once_fits_together() {
                 }
                 _ => {
                     let changed =
-                        gateway.objects.change_headers(&bucket, "k", Some(name), |_| Ok(())).await.map(drop);
+                        gateway.objects.update_metadata(&bucket, "k", Some(name), |_| Ok(())).await.map(drop);
                     let is_no_object = |e: &DomainError| {
                         matches!(e, DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. })
                     };
@@ -332,7 +332,7 @@ async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
     let mut governed = put_of(&bucket, "k", Some(1));
     let retention =
         Retention { mode: RetentionMode::Governance, until_ms: Env::real().wall_millis() + 600_000 };
-    Lock { retention: Some(retention), legal_hold: None }.set(&mut governed.headers);
+    governed.metadata.set_lock(Lock { retention: Some(retention), legal_hold: None });
     let version = gateway.objects.put(governed, body_of(b"x", 1)).await.unwrap().version;
     let began = tokio::time::Instant::now();
     gateway.objects.remove(&bucket, Deletion { bypass: true, ..deletion("k", Some(version)) }).await.unwrap();

@@ -6,7 +6,7 @@ use crate::domain_support::{body_of, md5_hex, noise, put_of, read};
 use crate::migration_support::World;
 use crate::migration_support::store::Stored;
 use hayloft_gateway::domain::{
-    Deletion, DomainError, Gateway, ListRequest, ListStart, Precondition, TAGS, VersionEntry,
+    Deletion, DomainError, Gateway, ListRequest, ListStart, Precondition, VersionEntry,
 };
 use hayloft_gateway::migration::{Depth, MigrationError, origin, verify};
 use std::collections::BTreeMap;
@@ -208,18 +208,20 @@ impl Model {
                     .open_version(&self.world.bucket, key, entry.name, None)
                     .await
                     .unwrap();
-                let header = |name: &str| {
-                    object.head.headers().iter().find(|pair| pair.0 == name).map(|pair| pair.1.clone())
-                };
+                let metadata = object.head.metadata();
                 assert_eq!(
-                    header("x-amz-meta-date").as_ref(),
-                    expected.metadata.get("x-amz-meta-date"),
+                    metadata.header("x-amz-meta-date"),
+                    expected.metadata.get("x-amz-meta-date").map(String::as_str),
                     "{key}"
                 );
-                assert_eq!(header(TAGS), expected.tag.as_ref().map(|tag| format!("t={tag}")), "{key}");
                 assert_eq!(
-                    header("x-amz-acl").as_deref(),
-                    expected.is_public.then_some("public-read"),
+                    metadata.tags().to_header(),
+                    expected.tag.as_ref().map(|tag| format!("t={tag}")),
+                    "{key}"
+                );
+                assert_eq!(
+                    metadata.acl().to_string(),
+                    if expected.is_public { "public-read" } else { "private" },
                     "{key}"
                 );
                 assert!(Some(read(object.read(0..u64::MAX)).await.unwrap()) == expected.body, "{key}");

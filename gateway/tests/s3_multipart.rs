@@ -133,3 +133,22 @@ async fn checksums_of_parts_make_the_objects() {
     assert!(done.element("ChecksumCRC32").ends_with("-1"), "{}", done.text());
     assert_eq!(done.element("ChecksumType"), "COMPOSITE");
 }
+
+#[tokio::test]
+async fn a_copy_does_not_pass_for_the_result_of_its_sources_upload() {
+    let world = world().await;
+    let c = &world.client;
+    c.send(ask("PUT", "/mpu")).await.expect(200);
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    c.send(ask("PUT", "/mpu?versioning").body(versioning)).await.expect(200);
+    let id = create(c, "/mpu/k", &[]).await;
+    let part =
+        c.send(ask("PUT", &format!("/mpu/k?partNumber=1&uploadId={id}")).body("data")).await.expect(200);
+    let parts = complete_xml(&[(1, part.header("etag").to_owned())]);
+    let complete = |key: &str| ask("POST", &format!("/mpu/{key}?uploadId={id}")).body(parts.clone());
+    c.send(complete("k")).await.expect(200);
+    c.send(ask("PUT", "/mpu/copy").header("x-amz-copy-source", "/mpu/k")).await.expect(200);
+    c.send(complete("copy")).await.expect_error(404, "NoSuchUpload");
+    // A retry for the upload's own key still succeeds.
+    c.send(complete("k")).await.expect(200);
+}

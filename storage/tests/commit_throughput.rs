@@ -5,7 +5,7 @@ use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
@@ -17,7 +17,10 @@ use std::sync::Arc;
 
 fn row(writer: usize, i: usize, inline: usize) -> RowBytes {
     let detail = ObjectDetail {
-        headers: vec![("content-type".into(), "application/octet-stream".into())],
+        metadata: ObjectMetadata::from_headers(vec![(
+            "content-type".into(),
+            "application/octet-stream".into(),
+        )]),
         checksum: None,
         parts: vec![],
         data: ObjectData::Inline(vec![7; inline]),

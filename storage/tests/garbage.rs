@@ -10,8 +10,8 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectRow, PartRow, PartState, PartVersion, Row,
-    TableId, UploadRow, UploadState,
+    BlockEntry, BlockOwner, ManifestRow, ObjectData, ObjectMetadata, ObjectRow, PartRow, PartState,
+    PartVersion, Row, TableId, UploadRow, UploadState,
 };
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::body::Body;
@@ -163,7 +163,7 @@ fn a_kept_version_is_not_given_up_under_who_changes_it() {
 }
 
 fn upload(closed: bool) -> UploadRow {
-    let open = UploadState::Open { headers: vec![], checksum: None };
+    let open = UploadState::Open { metadata: ObjectMetadata::default(), checksum: None };
     let state = if closed { UploadState::Closed } else { open };
     let (key, upload) = ("k".into(), UploadId([9; 16]));
     UploadRow { bucket: BUCKET, shard: 0, key, upload, created_ms: 1, state, completed: None }

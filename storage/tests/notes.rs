@@ -6,8 +6,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::layout::compute;
 use hayloft_common::schema::{
-    BlockEntry, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
-    index_partition_key,
+    BlockEntry, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
+    TableId, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::body::Body;
@@ -35,7 +35,7 @@ fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
         etag: "e".into(),
         checksum: None,
         detail: Some(Box::new(ObjectDetail {
-            headers: Vec::new(),
+            metadata: ObjectMetadata::default(),
             checksum: None,
             parts: Vec::new(),
             data: ObjectData::Blocks(vec![entry]),

@@ -7,7 +7,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion,
+    Slot, TableId,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message;
@@ -35,7 +36,8 @@ fn object(bucket: u8, key: &str, micros: u64, inline: usize) -> RowBytes {
         ObjectState::Tombstone
     } else {
         let data = ObjectData::Inline(vec![micros as u8; inline]);
-        let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+        let detail =
+            ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
         ObjectState::Live(Box::new(ObjectVersion {
             id: VersionId([micros as u8; 16]),
             modified_ms: 0,

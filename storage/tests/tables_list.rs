@@ -4,7 +4,8 @@
 use hayloft_common::codec;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Row, Slot, TableId, sort_key,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Row, Slot, TableId,
+    sort_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, RowBytes, WriteMode};
@@ -19,7 +20,7 @@ const BUCKET: BucketId = BucketId([1; 16]);
 
 fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
     let data = ObjectData::Inline(vec![]);
-    let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
     let version = ObjectVersion {
         id: VersionId([1; 16]),
         modified_ms: 0,

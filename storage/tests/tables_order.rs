@@ -5,8 +5,9 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion,
-    PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState, index_partition_key,
+    BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
+    ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState,
+    index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
@@ -60,7 +61,7 @@ fn blocks(n: usize, seed: u8) -> Vec<BlockEntry> {
 
 fn version(id: u8, n: usize, inline: bool) -> ObjectState {
     let data = if inline { ObjectData::Inline(vec![id; 10 * n]) } else { ObjectData::Blocks(blocks(n, id)) };
-    let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
     ObjectState::Live(Box::new(ObjectVersion {
         id: VersionId([id; 16]),
         modified_ms: 0,
@@ -78,7 +79,7 @@ fn any_row() -> impl Strategy<Value = Any> {
             Any::Object(ObjectRow { bucket, shard, key, slot: Slot::Null, stamp, state })
         });
     let upload = (place(), 0u8..3, any::<bool>()).prop_map(|((bucket, shard), id, closed)| {
-        let open = UploadState::Open { headers: vec![], checksum: None };
+        let open = UploadState::Open { metadata: ObjectMetadata::default(), checksum: None };
         let state = if closed { UploadState::Closed } else { open };
         let upload = UploadId([id; 16]);
         Any::Upload(UploadRow {

@@ -3,7 +3,7 @@
 use hayloft_common::codec;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
@@ -21,7 +21,8 @@ fn object(key: &str, micros: u64, size: u64) -> RowBytes {
         ObjectState::Tombstone
     } else {
         let data = ObjectData::Inline(vec![1; size as usize]);
-        let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+        let detail =
+            ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
         ObjectState::Live(Box::new(ObjectVersion {
             id: VersionId([micros as u8; 16]),
             modified_ms: 0,

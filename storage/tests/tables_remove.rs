@@ -6,8 +6,8 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, FloorRow, ManifestRow, ObjectData, ObjectDetail, ObjectRow, ObjectState,
-    ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState,
+    BlockOwner, BlockRefRow, FloorRow, ManifestRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow,
+    ObjectState, ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState,
     index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
@@ -39,7 +39,7 @@ fn stamp(micros: u64) -> Stamp {
 
 fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
     let data = ObjectData::Inline(vec![micros as u8; 10]);
-    let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
     let version = ObjectVersion {
         id: VersionId([micros as u8; 16]),
         modified_ms: 0,
@@ -54,7 +54,7 @@ fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
 }
 
 fn upload(bucket: u8, closed: bool) -> UploadRow {
-    let open = UploadState::Open { headers: vec![], checksum: None };
+    let open = UploadState::Open { metadata: ObjectMetadata::default(), checksum: None };
     let state = if closed { UploadState::Closed } else { open };
     let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
     UploadRow { bucket, shard: 0, key, upload, created_ms: 1, state, completed: None }

@@ -1,17 +1,8 @@
-//! What keeps a version of an object from being deleted: retention until a date, and a legal hold.
-//!
-//! Both stand among the version's headers, as the headers of a PUT say them. So they are stored, copied between nodes and given
-//! back as those are.
+//! Object Lock: the retention and legal hold that protect a version from deletion. They are stored in its
+//! [`ObjectMetadata`](super::ObjectMetadata).
 
-use super::Headers;
-use crate::date::{read_iso, write_iso};
+use crate::date::write_iso;
 use serde::{Deserialize, Serialize};
-
-/// What the names of the headers below begin with.
-const FAMILY: &str = "x-amz-object-lock-";
-pub const LOCK_MODE: &str = "x-amz-object-lock-mode";
-pub const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
-pub const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
@@ -37,34 +28,6 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// What stored headers say. What can't be read keeps the version for good, rather than not at all.
-    pub fn of(headers: &[(String, String)]) -> Self {
-        let value =
-            |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-        let retention = (value(LOCK_MODE).is_some() || value(LOCK_UNTIL).is_some()).then(|| Retention {
-            mode: match value(LOCK_MODE) {
-                Some("GOVERNANCE") => RetentionMode::Governance,
-                _ => RetentionMode::Compliance,
-            },
-            until_ms: value(LOCK_UNTIL).and_then(read_iso).unwrap_or(u64::MAX),
-        });
-        Self { retention, legal_hold: value(LOCK_HOLD).map(|hold| hold != "OFF") }
-    }
-
-    /// Puts it in the place of what `headers` say of locks.
-    pub fn set(&self, headers: &mut Headers) {
-        headers.retain(|(name, _)| !name.starts_with(FAMILY));
-        let mut add = |name: &str, value: String| headers.push((name.to_owned(), value));
-        if let Some(Retention { mode, until_ms }) = self.retention {
-            let mode = if mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" };
-            add(LOCK_MODE, mode.to_owned());
-            add(LOCK_UNTIL, write_iso(until_ms));
-        }
-        if let Some(hold) = self.legal_hold {
-            add(LOCK_HOLD, if hold { "ON" } else { "OFF" }.to_owned());
-        }
-    }
-
     /// Why the version can't be deleted now, if it can't. `bypass`: the caller may end a governance, and asks for it.
     pub fn protection(&self, now_ms: u64, bypass: bool) -> Option<String> {
         if self.legal_hold == Some(true) {
@@ -91,23 +54,6 @@ mod tests {
 
     fn lock(mode: RetentionMode, until_ms: u64) -> Lock {
         Lock { retention: Some(Retention { mode, until_ms }), legal_hold: None }
-    }
-
-    #[test]
-    fn headers_say_what_was_set() {
-        let mut headers = vec![("content-type".to_owned(), "a/b".to_owned())];
-        for lock in [
-            Lock::default(),
-            lock(Governance, 1_900_000_000_123),
-            Lock { legal_hold: Some(true), ..lock(Compliance, 7) },
-            Lock { legal_hold: Some(false), retention: None },
-        ] {
-            lock.set(&mut headers);
-            assert_eq!(Lock::of(&headers), lock);
-            assert_eq!(headers[0].0, "content-type");
-        }
-        let damaged = [(LOCK_UNTIL.to_owned(), "soon".to_owned())];
-        assert!(Lock::of(&damaged).protection(u64::MAX - 1, true).is_some());
     }
 
     #[test]

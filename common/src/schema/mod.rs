@@ -7,10 +7,12 @@
 mod admin_token;
 mod block_ref;
 mod bucket;
+mod checksum;
 mod floor;
 mod k2v_item;
 mod key;
 mod lock;
+mod metadata;
 mod object;
 mod part;
 pub mod setting;
@@ -21,13 +23,15 @@ mod version;
 pub use admin_token::AdminTokenRow;
 pub use block_ref::{BlockOwner, BlockRefRow};
 pub use bucket::{AliasRow, BucketRow, Quotas};
+pub use checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 pub use floor::FloorRow;
 pub use k2v_item::K2vItemRow;
 pub use key::{KeyId, KeyRow, Permissions};
-pub use lock::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, Lock, Retention, RetentionMode};
+pub use lock::{Lock, Retention, RetentionMode};
+pub use metadata::{ChecksumMethod, ImportMark, Initiator, ObjectMetadata};
 pub use object::{
-    BlockEntry, Checksum, ChecksumAlgorithm, ChecksumKind, Headers, ManifestRow, ObjectData, ObjectDetail,
-    ObjectRow, ObjectState, ObjectVersion, PartEntry, Slot, index_partition_key, index_shard,
+    BlockEntry, ManifestRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry,
+    Slot, index_partition_key, index_shard,
 };
 pub use part::{PartRow, PartState, PartVersion};
 pub use setting::SettingsRow;

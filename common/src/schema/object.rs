@@ -3,6 +3,8 @@
 //! Format 1. The object is a last-writer-wins register; kept versions ([`super::version`]) have rows of their own behind it.
 //! The detail (headers, inline data, block list) is stored apart, so that a listing reads short rows.
 
+use super::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
+use super::metadata::ObjectMetadata;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::{self, CodecError, Format};
 use crate::crdt::wins;
@@ -11,9 +13,6 @@ use crate::id::{BucketId, VersionId};
 use crate::limits;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
-
-/// Content headers and user metadata (`x-amz-meta-…`), names in lower case, in the order given.
-pub type Headers = Vec<(String, String)>;
 
 /// The partition key of one index shard of a bucket: objects, uploads and parts live under it.
 pub fn index_partition_key(bucket: &BucketId, shard: u16) -> Vec<u8> {
@@ -67,7 +66,7 @@ pub struct ObjectVersion {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectDetail {
-    pub headers: Headers,
+    pub metadata: ObjectMetadata,
     pub checksum: Option<Checksum>,
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
@@ -101,32 +100,6 @@ pub struct PartEntry {
     pub number: u16,
     pub size: u64,
     pub checksum: Option<serde_bytes::ByteBuf>,
-}
-
-/// The checksums S3 knows besides the ETag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChecksumAlgorithm {
-    Crc32,
-    Crc32c,
-    Crc64Nvme,
-    Sha1,
-    Sha256,
-}
-
-/// Over all bytes, or over the checksums of the parts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChecksumKind {
-    FullObject,
-    Composite,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checksum {
-    pub algorithm: ChecksumAlgorithm,
-    pub kind: ChecksumKind,
-    /// The raw digest.
-    #[serde(with = "serde_bytes")]
-    pub value: Vec<u8>,
 }
 
 impl Format for ObjectDetail {

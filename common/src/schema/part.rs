@@ -3,7 +3,8 @@
 //! A part may be uploaded again: the row is a last-writer-wins register. Parts of a closed upload mean
 //! nothing any more; completing copies the block lists of the chosen ones into the object.
 
-use super::object::{BlockEntry, Checksum, index_partition_key};
+use super::checksum::Checksum;
+use super::object::{BlockEntry, index_partition_key};
 use super::{Row, RowError, TableId, UploadRow, rule};
 use crate::codec::Format;
 use crate::crdt::wins;

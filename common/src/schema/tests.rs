@@ -38,7 +38,7 @@ fn entry() -> impl Strategy<Value = BlockEntry> {
 fn object() -> impl Strategy<Value = ObjectRow> {
     let live = (0u8..3, 0usize..3).prop_map(|(id, size)| {
         let detail = ObjectDetail {
-            headers: vec![("content-type".into(), format!("t/{id}"))],
+            metadata: ObjectMetadata::from_headers(vec![("content-type".into(), format!("t/{id}"))]),
             checksum: None,
             parts: vec![],
             data: ObjectData::Inline(vec![id; size]),
@@ -73,8 +73,10 @@ fn manifest() -> impl Strategy<Value = ManifestRow> {
 }
 
 fn upload() -> impl Strategy<Value = UploadRow> {
-    let open = (0u8..3)
-        .prop_map(|n| UploadState::Open { headers: vec![("a".into(), n.to_string())], checksum: None });
+    let open = (0u8..3).prop_map(|n| UploadState::Open {
+        metadata: ObjectMetadata::from_headers(vec![("a".into(), n.to_string())]),
+        checksum: None,
+    });
     let state = prop_oneof![open, Just(UploadState::Closed)];
     (0u64..3, state, proptest::option::of(stamp())).prop_map(|(created_ms, state, completed)| UploadRow {
         bucket: BucketId([1; 16]),

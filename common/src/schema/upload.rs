@@ -3,7 +3,9 @@
 //! An upload is open, then closed for good (completed or aborted): closing wins over everything, so a
 //! late replica can't reopen it. The object it completes to has a version id that begins as the upload's id does.
 
-use super::object::{ChecksumAlgorithm, ChecksumKind, Headers, index_partition_key};
+use super::checksum::{ChecksumAlgorithm, ChecksumKind};
+use super::metadata::ObjectMetadata;
+use super::object::index_partition_key;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::Format;
 use crate::id::{BucketId, UploadId};
@@ -28,7 +30,7 @@ pub struct UploadRow {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UploadState {
-    Open { headers: Headers, checksum: Option<(ChecksumAlgorithm, ChecksumKind)> },
+    Open { metadata: ObjectMetadata, checksum: Option<(ChecksumAlgorithm, ChecksumKind)> },
     Closed,
 }
 
@@ -64,12 +66,12 @@ impl Row for UploadRow {
         // Written once by one gateway; the rule only keeps the merge a merge for any input.
         self.created_ms = self.created_ms.max(other.created_ms);
         if let (
-            UploadState::Open { headers: ours, checksum: our_sum },
-            UploadState::Open { headers, checksum },
+            UploadState::Open { metadata: ours, checksum: our_sum },
+            UploadState::Open { metadata, checksum },
         ) = (&mut self.state, &other.state)
-            && rmp_serde::to_vec(&(headers, checksum)).ok() > rmp_serde::to_vec(&(&*ours, &*our_sum)).ok()
+            && rmp_serde::to_vec(&(metadata, checksum)).ok() > rmp_serde::to_vec(&(&*ours, &*our_sum)).ok()
         {
-            ours.clone_from(headers);
+            ours.clone_from(metadata);
             *our_sum = *checksum;
         }
     }

@@ -134,7 +134,7 @@ impl Admin {
             inline: matches!(data, Some(ObjectData::Inline(_))),
             size: version.size,
             etag: version.etag.clone(),
-            headers: head.headers().to_vec(),
+            headers: head.metadata().raw_entries().to_vec(),
             blocks,
         };
         Ok(InspectedObject { bucket_id: id, key: key.to_owned(), versions: vec![version] })

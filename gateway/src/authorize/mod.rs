@@ -13,13 +13,12 @@ mod request;
 
 pub use request::{AccessRequest, Action, Requester};
 
-use crate::access::{Answer, acl_of};
-use crate::domain::{Bucket, DomainError, Gateway, Right, Standing, TAGS, VersionName};
-use crate::http::query::Query;
+use crate::access::Answer;
+use crate::domain::{Bucket, DomainError, Gateway, Right, Standing, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{Evaluation, Fact, Policy, Verdict, Wish};
-use hayloft_common::schema::Permissions;
-use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots};
+use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};
+use hayloft_common::schema::{ObjectMetadata, Permissions};
 use request::Values;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +67,7 @@ struct Decision {
     /// The snapshot's time, in milliseconds since the epoch.
     snapshot_ms: Option<u64>,
     version: Option<VersionName>,
-    existing_tags: Vec<(String, String)>,
+    existing_tags: Vec<Tag>,
     /// Set until the object's ACL has allowed the request, if nothing else does.
     awaits_acl: AtomicBool,
 }
@@ -244,13 +243,6 @@ async fn decide(
     }
 }
 
-/// The tags among an object's stored headers.
-pub(crate) fn tags_of(headers: &[(String, String)]) -> Vec<(String, String)> {
-    let text = headers.iter().find(|(name, _)| name == TAGS).map_or("", |(_, tags)| tags);
-    let tags = Query::parse(text).unwrap_or_default();
-    tags.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
 impl Decision {
     fn values<'a>(&'a self, request: &'a AccessRequest) -> Values<'a> {
         Values { request, version: self.version, existing_tags: &self.existing_tags, assumed: None }
@@ -290,7 +282,7 @@ impl Decision {
             return Ok(());
         }
         match gateway.objects.head_version(&bucket, key, self.version, None).await {
-            Ok(head) => self.existing_tags = tags_of(head.headers()),
+            Ok(head) => self.existing_tags = head.metadata().tags().tags,
             Err(error) if is_missing(&error) => {}
             Err(error) => return Err(error),
         }
@@ -308,12 +300,12 @@ impl Decision {
             return Ok(());
         }
         let head = gateway.objects.head_version(bucket, key, self.version, None).await?;
-        if self.allows_object(request, head.headers()) { Ok(()) } else { Err(denied()) }
+        if self.allows_object(request, head.metadata()) { Ok(()) } else { Err(denied()) }
     }
 
-    fn allows_object(&self, request: &AccessRequest, headers: &[(String, String)]) -> bool {
+    fn allows_object(&self, request: &AccessRequest, metadata: &ObjectMetadata) -> bool {
         let answer = if self.needs_tags(request) {
-            let existing_tags = &tags_of(headers);
+            let existing_tags = &metadata.tags().tags;
             decide::all_actions(&self.standing, Values { existing_tags, ..self.values(request) })
                 .unwrap_or(Answer::No)
         } else {
@@ -326,7 +318,7 @@ impl Decision {
         };
         let is_allowed = match answer {
             Answer::AskObject => {
-                self.standing.rules.opens(&acl_of(headers), permission, request.requester.key_id())
+                self.standing.rules.opens(&metadata.acl(), permission, request.requester.key_id())
             }
             answer => answer != Answer::No,
         };
@@ -393,10 +385,10 @@ impl Permit {
         decide::allows(self.standing(), values, action, self.request.object.as_deref())
     }
 
-    /// Checks the object that the operation has read, by its stored headers. Its ACL and tags may differ from those at
+    /// Checks the object that the operation has read, by its metadata. Its ACL and tags may differ from those at
     /// the time of the decision.
-    pub fn check_object(&self, headers: &[(String, String)]) -> Result<(), NotAuthorized> {
-        if self.decision.allows_object(&self.request, headers) { Ok(()) } else { Err(self.denied()) }
+    pub fn check_object(&self, metadata: &ObjectMetadata) -> Result<(), NotAuthorized> {
+        if self.decision.allows_object(&self.request, metadata) { Ok(()) } else { Err(self.denied()) }
     }
 
     /// Whether the permit still depends on [`Permit::check_object`]. While it does, no result may reach the caller.

@@ -6,6 +6,7 @@ use crate::http::date;
 use crate::http::server::RequestInfo;
 use hayloft_common::policy::{ACCOUNT, Fact, Facts, MAX_STEPS, arn_of_key};
 use hayloft_common::schema::KeyRow;
+use hayloft_common::schema::setting::Tag;
 use http::{HeaderMap, HeaderValue, header};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -168,7 +169,7 @@ pub(super) struct Values<'a> {
     pub(super) request: &'a AccessRequest,
     /// The version that the operation works on: the one named, or the snapshot's.
     pub(super) version: Option<VersionName>,
-    pub(super) existing_tags: &'a [(String, String)],
+    pub(super) existing_tags: &'a [Tag],
     /// A value that the request doesn't have, to find out whether it would be allowed with it.
     pub(super) assumed: Option<(&'a Fact, &'a str)>,
 }
@@ -179,8 +180,8 @@ impl Facts for Values<'_> {
             (_, Some((assumed, value))) if assumed == fact => vec![value.to_owned()],
             (Fact::VersionId, _) => self.version.iter().map(ToString::to_string).collect(),
             (Fact::ExistingObjectTag(key), _) => {
-                let tags = self.existing_tags.iter().filter(|(name, _)| name == key);
-                tags.map(|(_, value)| value.clone()).collect()
+                let tags = self.existing_tags.iter().filter(|tag| tag.key == *key);
+                tags.map(|tag| tag.value.clone()).collect()
             }
             _ => {
                 let own = self.request.values.iter().filter(|(other, _)| other == fact);

@@ -108,7 +108,7 @@ async fn open(gateway: &Gateway, listing: &Permit, key: &str) -> Result<Option<O
         Err(NotAuthorized::Failed(error)) => return Err(error),
     };
     match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
-        Ok(open) => Ok(permit.check_object(open.head.headers()).is_ok().then_some(open)),
+        Ok(open) => Ok(permit.check_object(open.head.metadata()).is_ok().then_some(open)),
         Err(DomainError::NoSuchKey { .. }) => Ok(None),
         Err(error) => Err(error),
     }

@@ -14,7 +14,6 @@ use crate::domain::{
     Bucket, DomainError, Gateway, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart,
     VersionEntry, VersionKind, VersionStart,
 };
-use crate::s3::tags_of;
 use ages::{Ages, Place};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::Env;
@@ -228,7 +227,7 @@ impl Round<'_> {
         }
         let name = Some(entry.name);
         let tags = match self.gateway.objects.head_version(&self.bucket, &entry.key, name, None).await {
-            Ok(head) => tags_of(head.headers()),
+            Ok(head) => head.metadata().tags().tags,
             Err(DomainError::DeleteMarker { .. }) => Vec::new(),
             Err(DomainError::NoSuchVersion { .. }) => return Ok(None),
             Err(error) => return Err(error),

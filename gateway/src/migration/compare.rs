@@ -3,14 +3,11 @@
 //! Both sides are read anew. Nothing that the fill concluded is taken as evidence that something arrived.
 
 use super::probe::ACL_DENIED;
-use crate::access::{ACL, acl_of};
-use crate::authorize::tags_of;
-use crate::domain::{Bucket, Content, DomainError, Gateway, Origin, TAGS, VersionEntry};
+use crate::domain::{Bucket, Content, DomainError, Gateway, Origin, VersionEntry};
 use crate::s3::headers::DEFAULT_TYPE;
 use crate::s3_client::SOURCE;
 use futures::TryStreamExt as _;
-use hayloft_common::schema::setting::AccessList;
-use hayloft_common::schema::{Headers, Lock};
+use hayloft_common::schema::ObjectMetadata;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
@@ -46,35 +43,30 @@ pub(super) struct Comparer<'a> {
 }
 
 /// The headers that clients get back with an object.
-fn metadata(headers: &Headers) -> BTreeSet<(&str, &str)> {
-    let pairs = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let is_internal = |name: &str| name.contains(':') || name.starts_with("hayloft");
-    let is_apart = |name: &str| [TAGS, ACL, SOURCE].contains(&name) || name.starts_with("x-amz-object-lock-");
-    pairs
-        .filter(|pair| !is_internal(pair.0) && !is_apart(pair.0) && *pair != ("content-type", DEFAULT_TYPE))
-        .collect()
+fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
+    metadata.headers().filter(|pair| pair.0 != SOURCE && *pair != ("content-type", DEFAULT_TYPE)).collect()
 }
 
-fn tags(headers: &Headers) -> BTreeSet<(String, String)> {
-    tags_of(headers).into_iter().collect()
+fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
+    metadata.tags().tags.into_iter().map(|tag| (tag.key, tag.value)).collect()
 }
 
 /// What differs. A lock here may be stronger, because the bucket's default retention applies to imported versions.
-fn differences(ours: &Headers, theirs: &Headers, now_ms: u64) -> Vec<String> {
-    let (here, there) = (metadata(ours), metadata(theirs));
+fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
+    let (here, there) = (user_headers(ours), user_headers(theirs));
     let names: BTreeSet<&str> = here.symmetric_difference(&there).map(|(name, _)| *name).collect();
     let mut found: Vec<String> = names.into_iter().map(|name| format!("the header {name} differs")).collect();
     if tags(ours) != tags(theirs) {
         found.push("the tags differ".into());
     }
-    let (here, there) = (Lock::of(ours), Lock::of(theirs));
+    let (here, there) = (ours.lock(), theirs.lock());
     if !there.allows_retention(here.retention, now_ms, false) {
         found.push("its retention here is missing, shorter or of another mode".into());
     }
     if there.legal_hold == Some(true) && here.legal_hold != Some(true) {
         found.push("its legal hold is missing here".into());
     }
-    let (here, there) = (acl_of(ours), acl_of(theirs));
+    let (here, there) = (ours.acl(), theirs.acl());
     if here != there {
         found.push(format!("its ACL is {here} here and {there} there"));
     }
@@ -90,10 +82,10 @@ async fn digest(mut content: Content) -> Result<[u8; 32], DomainError> {
 }
 
 impl Comparer<'_> {
-    /// The stored headers of a local version. `None`: it was deleted after it was listed.
-    async fn local_headers(&self, entry: &VersionEntry) -> Result<Option<Headers>, DomainError> {
+    /// The metadata of a local version. `None`: it was deleted after it was listed.
+    async fn local_metadata(&self, entry: &VersionEntry) -> Result<Option<ObjectMetadata>, DomainError> {
         match self.gateway.objects.head_version(self.bucket, &entry.key, Some(entry.name), None).await {
-            Ok(head) => Ok((head.version.id == entry.version.id).then(|| head.headers().to_vec())),
+            Ok(head) => Ok((head.version.id == entry.version.id).then(|| head.metadata().clone())),
             Err(DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -101,7 +93,7 @@ impl Comparer<'_> {
 
     /// Whether a local version was copied from this origin, and not written by a client.
     pub(super) async fn is_imported(&self, entry: &VersionEntry) -> Result<bool, DomainError> {
-        Ok(self.local_headers(entry).await?.is_some_and(|headers| self.origin.mark_in(&headers).is_some()))
+        Ok(self.local_metadata(entry).await?.is_some_and(|here| self.origin.mark_in(&here).is_some()))
     }
 
     /// Whether a client wrote `ours` after the origin's version.
@@ -119,18 +111,18 @@ impl Comparer<'_> {
             return Ok(Verdict::Same);
         }
         let (key, remote) = (&ours.key, &self.origin.remote);
-        let Some(here) = self.local_headers(ours).await? else { return Ok(Verdict::ChangedHere) };
+        let Some(here) = self.local_metadata(ours).await? else { return Ok(Verdict::ChangedHere) };
         let Some(about) = remote.head(key, version).await? else {
             return Ok(Verdict::Different("the old store lists it, but says that it does not exist".into()));
         };
-        let mut there = about.head.headers().to_vec();
+        let mut there = about.head.metadata().clone();
         if about.has_tags {
-            there.extend(remote.tags(key, version).await?.map(|tags| (TAGS.to_owned(), tags)));
+            there.set_tags(&remote.tags(key, version).await?);
         }
         let acl = remote.acl(key, version).await?;
         let mut found = Vec::new();
         if let Some(acl) = &acl {
-            there.extend((acl.list != AccessList::PRIVATE).then(|| (ACL.to_owned(), acl.list.to_string())));
+            there.set_acl(&acl.list);
             found.extend(
                 acl.untranslated.iter().map(|grant| format!("the ACL grant {grant} has no counterpart here")),
             );
@@ -143,7 +135,7 @@ impl Comparer<'_> {
             None => self.is_later(ours, about.head.version.modified_ms),
         };
         if acl.is_none() {
-            there.extend(here.iter().find(|(name, _)| name == ACL).cloned());
+            there.set_acl(&here.acl());
         }
         let attributes = differences(&here, &there, self.now_ms);
         let verdict = if attributes.is_empty() { Verdict::Same } else { Verdict::ChangedHere };
@@ -178,44 +170,55 @@ impl Comparer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::schema::setting::{AccessList, CannedAcl, TagSet};
+    use hayloft_common::schema::{Lock, Retention, RetentionMode};
 
-    fn headers(pairs: &[(&str, &str)]) -> Headers {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    fn tagged(tags: &str) -> ObjectMetadata {
+        let mut metadata = ObjectMetadata::default();
+        metadata.set_tags(&TagSet::from_header(tags).unwrap());
+        metadata
     }
 
     #[test]
     fn every_lost_attribute_is_a_difference() {
-        let all = headers(&[
-            ("content-type", "text/plain"),
-            ("x-amz-meta-a", "1"),
-            (TAGS, "a=1&b=2"),
-            (ACL, "public-read"),
-            ("x-amz-object-lock-legal-hold", "ON"),
-        ]);
+        let mut all = tagged("a=1&b=2");
+        all.set_header("content-type", Some("text/plain".into()));
+        all.set_header("x-amz-meta-a", Some("1".into()));
+        all.set_acl(&AccessList::Canned(CannedAcl::PublicRead));
+        all.set_lock(Lock { retention: None, legal_hold: Some(true) });
         assert!(differences(&all, &all, 0).is_empty());
-        for lost in 0..all.len() {
+        let losses: [fn(&mut ObjectMetadata); 5] = [
+            |ours| ours.set_header("content-type", None),
+            |ours| ours.set_header("x-amz-meta-a", None),
+            |ours| ours.set_tags(&TagSet::default()),
+            |ours| ours.set_acl(&AccessList::PRIVATE),
+            |ours| ours.set_lock(Lock::default()),
+        ];
+        for lose in losses {
             let mut ours = all.clone();
-            ours.remove(lost);
-            assert_eq!(differences(&ours, &all, 0).len(), 1, "{:?}", all[lost]);
+            lose(&mut ours);
+            assert_eq!(differences(&ours, &all, 0).len(), 1, "{ours:?}");
         }
-        assert!(differences(&headers(&[(TAGS, "b=2&a=1")]), &headers(&[(TAGS, "a=1&b=2")]), 0).is_empty());
+        assert!(differences(&tagged("b=2&a=1"), &tagged("a=1&b=2"), 0).is_empty());
     }
 
     #[test]
     fn a_retention_may_be_longer_here_but_not_shorter() {
-        let until = |date| {
-            headers(&[
-                ("x-amz-object-lock-mode", "COMPLIANCE"),
-                ("x-amz-object-lock-retain-until-date", date),
-            ])
+        let until = |until_ms| {
+            let mut metadata = ObjectMetadata::default();
+            let retention = Some(Retention { mode: RetentionMode::Compliance, until_ms });
+            metadata.set_lock(Lock { retention, legal_hold: None });
+            metadata
         };
-        let (short, long) = (until("2030-01-01T00:00:00.000Z"), until("2040-01-01T00:00:00.000Z"));
+        let (short, long) = (until(1_900_000_000_000), until(2_200_000_000_000));
         assert!(
-            differences(&long, &short, 0).is_empty() && differences(&long, &Headers::new(), 0).is_empty()
+            differences(&long, &short, 0).is_empty()
+                && differences(&long, ObjectMetadata::EMPTY, 0).is_empty()
         );
         assert!(
-            !differences(&short, &long, 0).is_empty() && !differences(&Headers::new(), &short, 0).is_empty()
+            !differences(&short, &long, 0).is_empty()
+                && !differences(ObjectMetadata::EMPTY, &short, 0).is_empty()
         );
-        assert!(differences(&Headers::new(), &short, u64::MAX).is_empty(), "it has expired");
+        assert!(differences(ObjectMetadata::EMPTY, &short, u64::MAX).is_empty(), "it has expired");
     }
 }

@@ -4,7 +4,6 @@
 
 use super::cursor::{Cursor, start};
 use super::origin::setting_of;
-use crate::access::acl_of;
 use crate::domain::{
     Bucket, Content, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
     RemoteBucket, Upload, VersioningMode,
@@ -14,7 +13,7 @@ use crate::overlay::local::{current, versions_of};
 use crate::overlay::remote::unexpected;
 use futures::stream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use hayloft_common::schema::{Lock, ObjectVersion, setting};
+use hayloft_common::schema::{ObjectVersion, setting};
 use hayloft_proto::admin::{ExportObjects, ExportedObjects, SentObject};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
@@ -227,7 +226,7 @@ impl Export<'_> {
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
             if theirs.is_some()
-                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.headers()).is_some())
+                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.metadata()).is_some())
             {
                 return Err(conflict("copied"));
             }
@@ -284,13 +283,13 @@ impl Export<'_> {
     }
 
     fn note_omissions(&self, head: &ObjectHead) {
-        let lock = Lock::of(head.headers());
+        let lock = head.metadata().lock();
         if lock.retention.is_some() || lock.legal_hold == Some(true) {
             self.warnings
                 .lock()
                 .insert("Some objects have a retention or a legal hold. Those are not exported.");
         }
-        if acl_of(head.headers()) != setting::AccessList::PRIVATE {
+        if head.metadata().acl() != setting::AccessList::PRIVATE {
             self.warnings.lock().insert("Some objects have an ACL. ACLs are not exported.");
         }
     }

@@ -3,41 +3,23 @@
 //! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs beside later releases during an upgrade.
 //! SHA-512, MD5 and the XXHash family are therefore stored in forms that it carries unchanged:
 //!
-//! - Objects and uploads keep them in a pseudo-header. Its name is not a valid HTTP header name, so no release sends it to clients.
-//! - Parts have no headers. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
+//! - Objects and uploads keep them in their [`ObjectMetadata`].
+//! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
 
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
-use hayloft_common::schema::{self, ChecksumKind, Headers, ObjectDetail, PartVersion};
-
-/// Holds `NAME KIND HEX_DIGEST`.
-const OBJECT_HEADER: &str = ":checksum";
-/// Holds `NAME KIND`. It differs from [`OBJECT_HEADER`] because a 0.2 gateway copies it to the object that it completes.
-const UPLOAD_HEADER: &str = ":upload-checksum";
+use hayloft_common::schema::{self, ChecksumKind, ChecksumMethod, ObjectDetail, ObjectMetadata, PartVersion};
 
 /// The algorithm of an upload's parts, and how the object's checksum is derived from theirs.
 type Method = (ChecksumAlgorithm, ChecksumKind);
 type StoredMethod = (schema::ChecksumAlgorithm, ChecksumKind);
 
-fn kind_name(kind: ChecksumKind) -> &'static str {
-    match kind {
-        ChecksumKind::FullObject => "full",
-        ChecksumKind::Composite => "composite",
-    }
-}
-
-fn format_method((algorithm, kind): Method) -> String {
-    format!("{} {}", algorithm.name(), kind_name(kind))
+fn by_name((algorithm, kind): Method) -> ChecksumMethod<'static> {
+    ChecksumMethod { algorithm: algorithm.name(), kind }
 }
 
 /// `None` for an algorithm of a later release: the data is readable without its checksum.
-fn parse_method(text: &str) -> Option<Method> {
-    let (name, kind) = text.split_once(' ')?;
-    let mut kinds = [ChecksumKind::FullObject, ChecksumKind::Composite].into_iter();
-    Some((ChecksumAlgorithm::by_name(name)?, kinds.find(|known| kind_name(*known) == kind)?))
-}
-
-fn header<'a>(headers: &'a Headers, wanted: &str) -> Option<&'a str> {
-    headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+fn known(method: ChecksumMethod<'_>) -> Option<Method> {
+    Some((ChecksumAlgorithm::by_name(method.algorithm)?, method.kind))
 }
 
 fn from_schema(stored: &schema::Checksum) -> Checksum {
@@ -49,45 +31,41 @@ fn to_schema(checksum: &Checksum) -> Option<schema::Checksum> {
     Some(schema::Checksum { algorithm, kind: checksum.kind, value: checksum.value.clone() })
 }
 
-/// Returns the checksum field of an object's row. Replaces any checksum that `headers` inherited from a copy source or an upload.
+/// Returns the checksum field of an object's row. Replaces any checksum that `metadata` inherited from a copy source or an upload.
 pub(super) fn store_in_object(
     checksum: Option<&Checksum>,
-    headers: &mut Headers,
+    metadata: &mut ObjectMetadata,
 ) -> Option<schema::Checksum> {
-    headers.retain(|(name, _)| name != OBJECT_HEADER && name != UPLOAD_HEADER);
-    let checksum = checksum?;
-    let stored = to_schema(checksum);
-    if stored.is_none() {
-        let method = format_method((checksum.algorithm, checksum.kind));
-        headers.push((OBJECT_HEADER.to_owned(), format!("{method} {}", hex::encode(&checksum.value))));
-    }
+    let stored = checksum.and_then(to_schema);
+    let named = checksum.filter(|_| stored.is_none());
+    metadata.set_object_checksum(named.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
     stored
 }
 
-/// The checksum of an object. The field comes first: a 0.2 gateway that copies with another algorithm keeps the pseudo-header.
+/// The checksum of an object. The field comes first: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
 pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     if let Some(stored) = &detail.checksum {
         return Some(from_schema(stored));
     }
-    let (method, digest) = header(&detail.headers, OBJECT_HEADER)?.rsplit_once(' ')?;
-    let (algorithm, kind) = parse_method(method)?;
-    Some(Checksum { algorithm, kind, value: hex::decode(digest).ok()? })
+    let (method, value) = detail.metadata.object_checksum()?;
+    let (algorithm, kind) = known(method)?;
+    Some(Checksum { algorithm, kind, value })
 }
 
 /// Returns the checksum field of an upload's row.
-pub(super) fn store_in_upload(method: Option<Method>, headers: &mut Headers) -> Option<StoredMethod> {
+pub(super) fn store_in_upload(method: Option<Method>, metadata: &mut ObjectMetadata) -> Option<StoredMethod> {
     let (algorithm, kind) = method?;
     let stored = algorithm.in_schema();
     if stored.is_none() {
-        headers.push((UPLOAD_HEADER.to_owned(), format_method((algorithm, kind))));
+        metadata.set_upload_checksum(Some(by_name((algorithm, kind))));
     }
     stored.map(|algorithm| (algorithm, kind))
 }
 
-pub(super) fn of_upload(stored: Option<StoredMethod>, headers: &Headers) -> Option<Method> {
+pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata) -> Option<Method> {
     match stored {
         Some((algorithm, kind)) => Some((algorithm.into(), kind)),
-        None => parse_method(header(headers, UPLOAD_HEADER)?),
+        None => known(metadata.upload_checksum()?),
     }
 }
 
@@ -134,15 +112,16 @@ mod tests {
             };
             assert_eq!(of_part(&part).as_ref(), Some(&whole));
 
-            let (mut headers, method) = (Headers::new(), Some((algorithm, ChecksumKind::Composite)));
-            let stored = store_in_upload(method, &mut headers);
-            assert_eq!(of_upload(stored, &headers), method);
+            let (mut metadata, method) =
+                (ObjectMetadata::default(), Some((algorithm, ChecksumKind::Composite)));
+            let stored = store_in_upload(method, &mut metadata);
+            assert_eq!(of_upload(stored, &metadata), method);
 
-            let checksum = store_in_object(Some(&whole), &mut headers);
-            assert_eq!(headers.len(), usize::from(checksum.is_none()));
-            assert!(headers.iter().all(|(name, _)| http::HeaderName::try_from(name).is_err()));
+            let checksum = store_in_object(Some(&whole), &mut metadata);
+            assert_eq!(metadata.raw_entries().len(), usize::from(checksum.is_none()));
+            assert!(metadata.raw_entries().iter().all(|(name, _)| http::HeaderName::try_from(name).is_err()));
             let detail =
-                ObjectDetail { headers, checksum, parts: Vec::new(), data: ObjectData::Inline(Vec::new()) };
+                ObjectDetail { metadata, checksum, parts: Vec::new(), data: ObjectData::Inline(Vec::new()) };
             assert_eq!(of_object(&detail), Some(whole));
         }
     }

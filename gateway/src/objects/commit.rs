@@ -33,7 +33,8 @@ use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    BlockOwner, Headers, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry, place_of,
+    BlockOwner, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry,
+    place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -44,7 +45,7 @@ pub(crate) struct NewVersion {
     pub(crate) bucket: Arc<Bucket>,
     pub(crate) key: String,
     pub(crate) version: VersionId,
-    pub(crate) headers: Headers,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) size: u64,
     pub(crate) etag: String,
     pub(crate) checksum: Option<Checksum>,
@@ -111,7 +112,7 @@ impl Objects {
             bucket,
             key,
             version,
-            mut headers,
+            mut metadata,
             size,
             etag,
             checksum,
@@ -129,8 +130,8 @@ impl Objects {
             Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
             None => (etag, self.rows.env.wall_millis(), None),
         };
-        let stored = checksums::store_in_object(checksum.as_ref(), &mut headers);
-        let detail = ObjectDetail { headers, checksum: stored, parts, data };
+        let stored = checksums::store_in_object(checksum.as_ref(), &mut metadata);
+        let detail = ObjectDetail { metadata, checksum: stored, parts, data };
         let version = ObjectVersion {
             id: version,
             modified_ms,

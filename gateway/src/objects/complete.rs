@@ -20,7 +20,7 @@ use super::import::Import;
 use super::known_parts::KnownPart;
 use super::parts::USUAL_CHECKSUM;
 use super::row::{check_key, owner};
-use super::types::{CompleteUpload, ExpectedChecksum, Initiator, NamedPart, PutDone, UploadRef, VersionName};
+use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
 use super::{Objects, checksums};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
@@ -58,16 +58,12 @@ fn completes(upload: UploadId, version: VersionId) -> bool {
     upload.0[..SHARED] == version.0[..SHARED]
 }
 
-/// The stored header that names the upload of a multipart object in a versioned bucket, where the version id cannot.
-pub(crate) const UPLOAD: &str = "hayloft-upload";
-
 /// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
 /// the right checksum.
 fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<PutDone>, DomainError> {
     let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
-        let mut headers = version.detail.iter().flat_map(|detail| &detail.headers);
-        headers.any(|(name, value)| name == UPLOAD && *value == upload.to_string())
+        version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
     };
     let version = row.and_then(ObjectRow::live);
     let Some(version) = version.filter(|version| completes(upload, version.id) || says_so(version)) else {
@@ -293,16 +289,16 @@ impl Objects {
         let early = if early.are_in(&chosen) { early } else { self.nothing_early(target) };
         let version = early.version;
         let referred = self.gather(target, &chosen, &early).await?;
-        let mut headers = open.headers;
-        headers.retain(|(name, _)| name != Initiator::HEADER);
+        let mut metadata = open.metadata;
+        metadata.set_initiator(None);
         if versioning == VersioningMode::Enabled {
-            headers.push((UPLOAD.to_owned(), target.upload.to_string()));
+            metadata.set_completed_upload(target.upload);
         }
         let new = NewVersion {
             bucket: target.bucket.clone(),
             key: target.key.clone(),
             version,
-            headers,
+            metadata,
             size: assembly.size,
             etag: assembly.etag,
             checksum: assembly.checksum,

@@ -6,7 +6,6 @@
 
 use super::Objects;
 use super::commit::NewVersion;
-use super::import::IMPORTED;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
@@ -65,13 +64,13 @@ impl Objects {
                 part.checksum = None;
             }
         }
-        let mut headers = copy.headers.unwrap_or_else(|| from.headers.clone());
-        headers.retain(|(name, _)| name != IMPORTED);
+        let mut metadata = copy.metadata.unwrap_or_else(|| from.metadata.clone());
+        metadata.clear_provenance();
         let new = NewVersion {
             bucket: copy.bucket,
             key: copy.key,
             version,
-            headers,
+            metadata,
             size: source.version.size,
             etag: source.version.etag.clone(),
             checksum,

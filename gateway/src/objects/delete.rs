@@ -18,7 +18,9 @@ use crate::store::row_bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
+};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
-    let detail = ObjectDetail { headers: Vec::new(), checksum: None, parts: Vec::new(), data };
+    let detail =
+        ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: Vec::new(), data };
     let (etag, detail) = (String::new(), Some(Box::new(detail)));
     ObjectVersion { id, modified_ms, size: 0, etag, checksum: None, detail }
 }

@@ -8,7 +8,7 @@ use super::version::{born, is_named, slot_of};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use hayloft_common::schema::{Headers, Lock, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot};
 
 /// The rows that delete a version, and what the caller needs to know before it writes them.
 struct Removal {
@@ -79,7 +79,7 @@ impl Plan for RemoveVersion<'_> {
 /// Fails if a retention or legal hold protects the version. `bypass` overrides a governance retention.
 pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(), DomainError> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
-    let why = detail.and_then(|detail| Lock::of(&detail.headers).protection(now_ms, bypass));
+    let why = detail.and_then(|detail| detail.metadata.lock().protection(now_ms, bypass));
     why.map_or(Ok(()), |why| Err(DomainError::Locked { key: row.key.clone(), why }))
 }
 
@@ -87,14 +87,14 @@ impl Objects {
     /// Removes a governance retention early, unless the version is also protected in a way that cannot be bypassed.
     async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<(), DomainError> {
         let now_ms = self.rows.env.wall_millis();
-        let change = |headers: &mut Headers| {
-            let lock = Lock::of(headers);
+        let change = |metadata: &mut ObjectMetadata| {
+            let lock = metadata.lock();
             if lock.protection(now_ms, true).is_none() {
-                Lock { retention: None, ..lock }.set(headers);
+                metadata.set_lock(Lock { retention: None, ..lock });
             }
             Ok(())
         };
-        self.change_headers(bucket, key, Some(name), change).await.map(drop)
+        self.update_metadata(bucket, key, Some(name), change).await.map(drop)
     }
 
     /// Permanently deletes a version or a delete marker, unless it is locked. If it was the latest, the previous

@@ -39,7 +39,7 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
 /// node that missed the lock can still enforce it.
 pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
-    let is_locked = detail.is_some_and(|detail| Lock::of(&detail.headers) != Lock::default());
+    let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
     is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
 }
 

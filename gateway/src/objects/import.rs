@@ -19,9 +19,6 @@ use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectRow, ObjectState, O
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
-/// The stored header that marks an imported version. It is not a valid HTTP header name, so no release sends it to clients.
-pub(crate) const IMPORTED: &str = "hayloft:origin";
-
 /// Rows read to find another import of the same version. Abandoned attempts may lie beside it.
 const NEIGHBOURS: usize = 16;
 
@@ -117,12 +114,12 @@ impl Objects {
         at: Noncurrent<'_>,
         body: Body,
     ) -> Result<(), DomainError> {
-        let PutObject { bucket, key, headers, checks } = put;
+        let PutObject { bucket, key, metadata, checks } = put;
         check_key(&key)?;
         let (id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
         let _admitted = self.admit_object(&bucket, &key, size).await?;
         let (data, referred) = self.receive_noncurrent(&bucket, &key, id, &checks, body).await?;
-        let detail = Some(Box::new(ObjectDetail { headers, checksum: None, parts: Vec::new(), data }));
+        let detail = Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data }));
         let version = ObjectVersion { id, modified_ms: at.modified_ms, size, etag, checksum: None, detail };
         self.write_noncurrent(&bucket, &key, version, referred, at).await
     }

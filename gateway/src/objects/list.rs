@@ -19,7 +19,7 @@
 //! tombstones or the nodes' page limits leave it short.
 
 use super::types::{
-    Initiator, ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
+    ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
 };
 use super::{Objects, checksums};
 use crate::control::types::Bucket;
@@ -512,12 +512,12 @@ fn next_cursor<R>(cursors: &mut [Cursor<R>]) -> Option<&mut Cursor<R>> {
 
 pub(crate) fn upload_entry(row: &UploadRow) -> Option<UploadEntry> {
     match &row.state {
-        UploadState::Open { checksum, headers } => Some(UploadEntry {
+        UploadState::Open { checksum, metadata } => Some(UploadEntry {
             key: row.key.clone(),
             upload: row.upload,
             created_ms: row.created_ms,
-            checksum: checksums::of_upload(*checksum, headers),
-            initiator: Initiator::of(headers),
+            checksum: checksums::of_upload(*checksum, metadata),
+            initiator: metadata.initiator(),
         }),
         UploadState::Closed => None,
     }

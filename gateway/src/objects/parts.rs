@@ -325,7 +325,7 @@ impl Objects {
         parts.truncate(max);
         let next = parts.last().filter(|_| more).map(|p| p.number);
         let upload = upload_entry(&open.row).ok_or_else(|| upload.missing())?;
-        Ok(PartListing { parts, next, upload, headers: open.headers })
+        Ok(PartListing { parts, next, upload, metadata: open.metadata })
     }
 
     /// Reads the live parts with numbers in `numbers`, in order, until it has at least `enough`.

@@ -105,7 +105,7 @@ impl Objects {
             bucket: put.bucket,
             key: put.key,
             version: target.version,
-            headers: put.headers,
+            metadata: put.metadata,
             size: received.size,
             etag: hex::encode(received.digests.md5),
             checksum: received.digests.checksum,

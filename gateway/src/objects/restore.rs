@@ -4,7 +4,6 @@
 //! version changes, so a restore can itself be undone.
 
 use super::Objects;
-use super::import::IMPORTED;
 use super::types::{
     CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
 };
@@ -14,7 +13,7 @@ use crate::limits::FAN_OUT;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::{Headers, Lock, Quotas};
+use hayloft_common::schema::{Lock, ObjectMetadata, Quotas};
 use std::sync::Arc;
 
 /// A key's latest version, and the version that was the latest at the requested time.
@@ -28,7 +27,7 @@ pub(super) struct Key {
 enum Change {
     PutBack(VersionName),
     /// The current version has the same bytes, but may have other metadata, tags or ACL. Listings do not show these.
-    PutBackIfHeadersDiffer(VersionName),
+    PutBackIfMetadataDiffers(VersionName),
     Remove(VersionId),
 }
 
@@ -39,12 +38,12 @@ enum Outcome {
     Unchanged,
 }
 
-/// The headers that a restore brings back. A lock belongs to the version on which it was set.
-fn restorable(head: &ObjectHead) -> Headers {
-    let mut headers = head.headers().to_vec();
-    Lock::default().set(&mut headers);
-    headers.retain(|(name, _)| name != IMPORTED);
-    headers
+/// The metadata that a restore brings back. A lock belongs to the version on which it was set.
+fn restorable(head: &ObjectHead) -> ObjectMetadata {
+    let mut metadata = head.metadata().clone();
+    metadata.set_lock(Lock::default());
+    metadata.clear_provenance();
+    metadata
 }
 
 impl Key {
@@ -76,7 +75,7 @@ impl Key {
                 if (&old.etag, old.size) != (&new.etag, new.size) {
                     return Some(Change::PutBack(then.name));
                 }
-                (then.name != self.now.name).then_some(Change::PutBackIfHeadersDiffer(then.name))
+                (then.name != self.now.name).then_some(Change::PutBackIfMetadataDiffers(then.name))
             }
             None => (exact && !self.now.version.is_marker()).then_some(Change::Remove(self.now.version.id)),
         }
@@ -173,25 +172,21 @@ impl Objects {
                 return Ok(Outcome::Removed);
             }
             Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),
-            Change::PutBack(name) | Change::PutBackIfHeadersDiffer(name) => name,
+            Change::PutBack(name) | Change::PutBackIfMetadataDiffers(name) => name,
         };
         let Some(source) = self.listed_version(bucket, &key, name).await? else {
             return Ok(Outcome::Unchanged);
         };
-        let headers = restorable(&source);
-        if matches!(change, Change::PutBackIfHeadersDiffer(_))
+        let metadata = restorable(&source);
+        if matches!(change, Change::PutBackIfMetadataDiffers(_))
             && let Some(current) = self.listed_version(bucket, &key, now.name).await?
+            && metadata.is_equivalent(&restorable(&current))
         {
-            let (mut old, mut new) = (headers.clone(), restorable(&current));
-            old.sort();
-            new.sort();
-            if old == new {
-                return Ok(Outcome::Unchanged);
-            }
+            return Ok(Outcome::Unchanged);
         }
         if !dry_run {
             let bucket = bucket.clone();
-            self.copy(&source, CopyObject { bucket, key, headers: Some(headers), checksum: None }).await?;
+            self.copy(&source, CopyObject { bucket, key, metadata: Some(metadata), checksum: None }).await?;
         }
         Ok(Outcome::Restored)
     }

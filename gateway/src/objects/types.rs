@@ -8,23 +8,18 @@ use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::schema::{ChecksumKind, Headers, ObjectDetail, ObjectVersion};
+use hayloft_common::schema::{ChecksumKind, Initiator, ObjectDetail, ObjectMetadata, ObjectVersion};
 use hayloft_common::stamp::Stamp;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
-
-/// The stored header that holds an object's tags, in the form in which requests give them. It is never returned with
-/// the other headers.
-pub const TAGS: &str = "x-amz-tagging";
 
 /// A PutObject request, without its body.
 #[derive(Clone, Debug)]
 pub struct PutObject {
     pub bucket: Arc<Bucket>,
     pub key: String,
-    /// The headers to store and return with the object. Names are in lower case.
-    pub headers: Headers,
+    pub metadata: ObjectMetadata,
     pub checks: BodyChecks,
 }
 
@@ -86,10 +81,10 @@ pub struct PartView {
     pub size: u64,
 }
 
-/// An object's metadata, as HEAD and GET return it.
+/// An object without its content, as HEAD and GET return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectHead {
-    /// Includes the detail: headers, checksum, parts and data.
+    /// Includes the detail: metadata, checksum, parts and data.
     pub version: ObjectVersion,
     pub stamp: Stamp,
     /// The requested part, if any.
@@ -102,9 +97,8 @@ impl ObjectHead {
         self.version.detail.as_deref().ok_or_else(missing)
     }
 
-    /// The headers stored with the object.
-    pub fn headers(&self) -> &[(String, String)] {
-        self.version.detail.as_ref().map_or(&[], |d| &d.headers)
+    pub fn metadata(&self) -> &ObjectMetadata {
+        self.version.detail.as_ref().map_or(ObjectMetadata::EMPTY, |detail| &detail.metadata)
     }
 
     /// The object's additional checksum (`x-amz-checksum-*`), if it has one.
@@ -118,8 +112,8 @@ impl ObjectHead {
 pub struct CopyObject {
     pub bucket: Arc<Bucket>,
     pub key: String,
-    /// Headers that replace the source's (metadata directive `REPLACE`). `None` keeps the source's.
-    pub headers: Option<Headers>,
+    /// Metadata that replaces the source's (metadata directive `REPLACE`). `None` keeps the source's.
+    pub metadata: Option<ObjectMetadata>,
     /// Ask for a full-object checksum of this algorithm. The data is read once if it can't be derived from the source's.
     pub checksum: Option<ChecksumAlgorithm>,
 }
@@ -230,34 +224,12 @@ pub struct UploadEntry {
     pub initiator: Option<Initiator>,
 }
 
-/// The access key that created an upload.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Initiator {
-    pub id: String,
-    pub name: String,
-}
-
-impl Initiator {
-    /// Holds `ID NAME`. It is not a valid HTTP header name, so no release sends it to clients.
-    pub(super) const HEADER: &str = ":initiator";
-
-    /// Records the initiator among the headers of a new upload.
-    pub fn add_to(&self, headers: &mut Headers) {
-        headers.push((Self::HEADER.to_owned(), format!("{} {}", self.id, self.name)));
-    }
-
-    pub(super) fn of(headers: &Headers) -> Option<Self> {
-        let (id, name) = headers.iter().find(|(name, _)| name == Self::HEADER)?.1.split_once(' ')?;
-        Some(Self { id: id.to_owned(), name: name.to_owned() })
-    }
-}
-
 /// A new multipart upload.
 #[derive(Clone, Debug)]
 pub struct CreateUpload {
     pub bucket: Arc<Bucket>,
     pub key: String,
-    pub headers: Headers,
+    pub metadata: ObjectMetadata,
     /// The checksum algorithm of the parts, and how the object's checksum is derived from theirs.
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
 }
@@ -297,8 +269,8 @@ pub struct PartListing {
     /// Set if the listing is truncated: the part number to continue after.
     pub next: Option<u16>,
     pub upload: UploadEntry,
-    /// The headers that the object will be stored with.
-    pub headers: Headers,
+    /// The metadata that the object will be stored with.
+    pub metadata: ObjectMetadata,
 }
 
 /// A part as a CompleteMultipartUpload request names it.

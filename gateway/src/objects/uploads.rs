@@ -14,14 +14,14 @@ use crate::rows::read::Reading;
 use crate::store::row_bytes;
 use hayloft_common::id::UploadId;
 use hayloft_common::schema::{
-    ChecksumKind, Headers, Row as _, UploadRow, UploadState, index_partition_key, place_of,
+    ChecksumKind, ObjectMetadata, Row as _, UploadRow, UploadState, index_partition_key, place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
 
 pub(crate) struct OpenUpload {
     pub(crate) row: UploadRow,
-    pub(crate) headers: Headers,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
 }
 
@@ -65,15 +65,15 @@ impl Objects {
         // The id begins with the time, because the uploads of a key are listed by id and the oldest must come first.
         let mut upload = UploadId(self.rows.env.random_bytes());
         upload.0[..6].copy_from_slice(&created_ms.to_be_bytes()[2..]);
-        let mut headers = create.headers;
-        let checksum = checksums::store_in_upload(create.checksum, &mut headers);
+        let mut metadata = create.metadata;
+        let checksum = checksums::store_in_upload(create.checksum, &mut metadata);
         let row = UploadRow {
             bucket: create.bucket.id(),
             shard: create.bucket.shard_of(&create.key),
             key: create.key,
             upload,
             created_ms,
-            state: UploadState::Open { headers, checksum },
+            state: UploadState::Open { metadata, checksum },
             completed: None,
         };
         self.rows.write_put(place_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)]).await?;
@@ -109,10 +109,10 @@ impl Objects {
     /// Unpacks an upload's row and caches its checksum settings. Fails with `NoSuchUpload` if the upload is closed.
     pub(crate) fn opened(&self, upload: &UploadRef, row: UploadRow) -> Result<OpenUpload, DomainError> {
         match row.state.clone() {
-            UploadState::Open { headers, checksum } => {
-                let checksum = checksums::of_upload(checksum, &headers);
+            UploadState::Open { metadata, checksum } => {
+                let checksum = checksums::of_upload(checksum, &metadata);
                 self.upload_sums.put(self.rows.env.now(), upload.upload, checksum);
-                Ok(OpenUpload { row, headers, checksum })
+                Ok(OpenUpload { row, metadata, checksum })
             }
             UploadState::Closed => Err(upload.missing()),
         }

@@ -1,4 +1,4 @@
-//! Reading a specific version of an object, and changing its stored headers.
+//! Reading a specific version of an object, and changing its metadata.
 //!
 //! Every change to an existing version is a conditional write of the object's row, even if the content of that row
 //! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
@@ -15,7 +15,7 @@ use crate::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step}
 use crate::rows::read::Reading;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    Headers, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
+    ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key, sort_key,
 };
 use hayloft_common::stamp::Stamp;
 
@@ -47,8 +47,8 @@ fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
     Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
 }
 
-/// Changes the stored headers of one version.
-struct ChangeHeaders<'a, F> {
+/// Changes the metadata of one version.
+struct UpdateMetadata<'a, F> {
     objects: &'a Objects,
     bucket: &'a Bucket,
     key: &'a str,
@@ -58,7 +58,7 @@ struct ChangeHeaders<'a, F> {
     id: Option<VersionId>,
 }
 
-impl<F: Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync> Plan for ChangeHeaders<'_, F> {
+impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan for UpdateMetadata<'_, F> {
     type Abort = DomainError;
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
@@ -232,17 +232,17 @@ impl Objects {
         Ok(marker.map(|version| VersionName::of(version.id)))
     }
 
-    /// Changes the stored headers of a version, or of the current object if `name` is `None`, unless `change` fails.
+    /// Changes the metadata of a version, or of the current object if `name` is `None`, unless `change` fails.
     /// The version keeps its id, which is returned, and its modification time. Two or three round trips.
-    pub async fn change_headers(
+    pub async fn update_metadata(
         &self,
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         check_key(key)?;
-        let mut plan = ChangeHeaders { objects: self, bucket, key, name, change, id: None };
+        let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, id: None };
         let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
         for round in 0..MAX_WRITE_ATTEMPTS {
             match write.run(&mut plan).await? {
@@ -261,14 +261,14 @@ impl Objects {
     }
 }
 
-/// Builds the rows of a header change: the object's row and, if the version is noncurrent, the version's row. `stored`
+/// Builds the rows of a metadata change: the object's row and, if the version is noncurrent, the version's row. `stored`
 /// comes from [`Objects::stored_under`].
 fn changed(
     bucket: &Bucket,
     key: &str,
     name: Option<VersionName>,
     (write, stored): (&ConditionalWrite, Option<ObjectRow>),
-    change: &(impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync),
+    change: &(impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync),
 ) -> Result<Vec<ObjectRow>, DomainError> {
     let stamp = write.stamp();
     let altered = |row: ObjectRow| {
@@ -276,7 +276,7 @@ fn changed(
         if let ObjectState::Live(version) = &mut row.state
             && let Some(detail) = &mut version.detail
         {
-            change(&mut detail.headers)?;
+            change(&mut detail.metadata)?;
         }
         Ok::<_, DomainError>(row)
     };

@@ -2,64 +2,57 @@
 
 use super::remote::{RemoteHead, unexpected};
 use super::{Origin, Overlay};
-use crate::access::ACL;
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::objects::import::IMPORTED;
-use crate::objects::types::TAGS;
-use hayloft_common::hash::Hash;
-use hayloft_common::schema::setting::{AccessList, ObjectLock};
-use hayloft_common::schema::{Headers, Lock};
+use hayloft_common::schema::setting::{AccessList, ObjectLock, TagSet};
+use hayloft_common::schema::{ImportMark, Lock, ObjectMetadata};
 
 impl Origin {
-    /// The value of the mark for a version that has these headers in the origin. Its digest lets a verification tell a later change
-    /// here from one there.
-    pub(crate) fn mark(&self, headers: &[(String, String)]) -> String {
-        let mut lines: Vec<String> =
-            headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-        lines.sort_unstable();
-        format!("{} {}", self.id, hex::encode(&Hash::of(lines.concat().as_bytes()).as_bytes()[..8]))
+    /// The mark for a version that has this metadata in the origin.
+    pub(crate) fn mark(&self, metadata: &ObjectMetadata) -> ImportMark {
+        ImportMark { origin: self.id.clone(), digest: metadata.digest() }
     }
 
-    /// The mark among a version's stored headers, if it was imported from this origin.
-    pub(crate) fn mark_in<'a>(&self, headers: &'a [(String, String)]) -> Option<&'a str> {
-        let mark = headers.iter().find(|(name, _)| name == IMPORTED).map(|(_, mark)| mark.as_str());
-        mark.filter(|mark| mark.starts_with(&self.id))
+    /// A local version's mark, if it was imported from this origin.
+    pub(crate) fn mark_in(&self, metadata: &ObjectMetadata) -> Option<ImportMark> {
+        metadata.import_mark().filter(|mark| mark.origin == self.id)
     }
 }
 
 impl Overlay {
-    /// The headers to store an imported version with.
+    /// The metadata to store an imported version with.
     ///
     /// Fails if tags or a lock would be lost, since both can protect the object. An ACL that cannot be read, or that the bucket refuses,
     /// leaves the object private; a verification reports that.
-    pub(super) async fn headers_for_import(
+    pub(super) async fn metadata_for_import(
         &self,
         bucket: &Bucket,
         origin: &Origin,
         key: &str,
         version: Option<&str>,
         about: &RemoteHead,
-    ) -> Result<Headers, DomainError> {
-        let tags = async { if about.has_tags { origin.remote.tags(key, version).await } else { Ok(None) } };
+    ) -> Result<ObjectMetadata, DomainError> {
+        let tags = async {
+            if about.has_tags { origin.remote.tags(key, version).await } else { Ok(TagSet::default()) }
+        };
         let (tags, acl) = tokio::try_join!(tags, origin.remote.acl(key, version))?;
         let settings = self.control.settings(bucket.id()).await?;
-        let mut headers = about.head.headers().to_vec();
-        headers.extend(tags.map(|tags| (TAGS.to_owned(), tags)));
+        let mut metadata = about.head.metadata().clone();
+        metadata.set_tags(&tags);
         let acl = acl.unwrap_or_default().list;
         if acl != AccessList::PRIVATE && settings.rules()?.takes_acl(&acl).is_ok() {
-            headers.push((ACL.to_owned(), acl.to_string()));
+            metadata.set_acl(&acl);
         }
-        let mark = origin.mark(&headers);
-        let lock = lock_here(Lock::of(&headers), settings.get::<ObjectLock>()?, self.env.wall_millis())
+        let mark = origin.mark(&metadata);
+        let lock = lock_here(metadata.lock(), settings.get::<ObjectLock>()?, self.env.wall_millis())
             .map_err(|why| {
                 unexpected(format!(
                     "{key} is locked there ({why}), but this bucket has no Object Lock. Enable Object Lock on it"
                 ))
             })?;
-        lock.set(&mut headers);
-        headers.push((IMPORTED.to_owned(), mark));
-        Ok(headers)
+        metadata.set_lock(lock);
+        metadata.set_import_mark(&mark);
+        Ok(metadata)
     }
 }
 

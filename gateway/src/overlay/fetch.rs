@@ -115,10 +115,10 @@ impl Overlay {
         about: &RemoteHead,
         content: Content,
     ) -> Result<(), DomainError> {
-        let headers = self.headers_for_import(bucket, origin, key, None, about).await?;
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
         let version = &about.head.version;
         let checks = BodyChecks { length: Some(version.size), md5: about.md5, checksum: None };
-        let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), headers, checks };
+        let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), metadata, checks };
         self.objects.import(put, self.import_of(bucket, key, version), body_of(content)).await
     }
 
@@ -130,8 +130,8 @@ impl Overlay {
         key: &str,
         about: &RemoteHead,
     ) -> Result<(), DomainError> {
-        let headers = self.headers_for_import(bucket, origin, key, None, about).await?;
-        let create = CreateUpload { bucket: bucket.clone(), key: key.to_owned(), headers, checksum: None };
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
+        let create = CreateUpload { bucket: bucket.clone(), key: key.to_owned(), metadata, checksum: None };
         let upload = self.objects.create_upload(create).await?;
         let target = UploadRef { bucket: bucket.clone(), key: key.to_owned(), upload };
         let version = &about.head.version;

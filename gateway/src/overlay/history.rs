@@ -208,9 +208,9 @@ impl Overlay {
             // It was overwritten there since the listing.
             return Ok(Fetched::Conflict);
         }
-        let headers = self.headers_for_import(bucket, origin, key, id.as_deref(), &about).await?;
+        let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;
         let checks = BodyChecks { length: Some(version.size), md5: about.md5, checksum: None };
-        let put = PutObject { bucket: bucket.clone(), key: key.clone(), headers, checks };
+        let put = PutObject { bucket: bucket.clone(), key: key.clone(), metadata, checks };
         let stored = self.objects.import_noncurrent(put, version.etag.clone(), at, body_of(body)).await;
         outcome(stored, version.size)
     }

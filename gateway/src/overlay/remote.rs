@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use hayloft_common::schema::setting::AccessList;
+use hayloft_common::schema::setting::TagSet;
 use hayloft_common::schema::{ObjectVersion, setting};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -89,8 +90,7 @@ pub trait RemoteBucket: Send + Sync {
         range: Option<Range<u64>>,
     ) -> Result<Option<Download>, DomainError>;
     async fn head(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteHead>, DomainError>;
-    /// The tags in the form of `x-amz-tagging`.
-    async fn tags(&self, key: &str, version: Option<&str>) -> Result<Option<String>, DomainError>;
+    async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError>;
     /// The ACL; private if the store has no ACLs. `None`: the key may not read it.
     async fn acl(&self, key: &str, version: Option<&str>) -> Result<Option<RemoteAcl>, DomainError>;
     /// Whether the store denies this for an object.

@@ -18,7 +18,7 @@ use crate::objects::types::{
 use crate::rows::precondition::Condition;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockOwner, Headers};
+use hayloft_common::schema::{BlockOwner, ObjectMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -59,15 +59,15 @@ impl Overlay {
         self.objects.complete_upload_if(complete, condition).await
     }
 
-    pub async fn change_headers(
+    pub async fn update_metadata(
         &self,
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         self.copy_up(bucket, key).await?;
-        self.objects.change_headers(bucket, key, name, change).await
+        self.objects.update_metadata(bucket, key, name, change).await
     }
 
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {

@@ -3,11 +3,10 @@
 use super::actions::on_version;
 use super::answer::S3Response;
 use super::error::{Code, S3Error};
-use super::headers::has;
+use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, has};
 use crate::auth::AuthError;
 use crate::authorize::{Action, NotAuthorized, Permit, Requester};
 use crate::domain::Right;
-use hayloft_common::schema::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL};
 
 /// Response headers, each with the action that a caller needs to see it.
 const GUARDED_HEADERS: [(&str, &str); 4] = [

@@ -1,13 +1,10 @@
 //! Headers that are stored with an object and given back: content headers and user metadata.
 
 use super::error::{Code, S3Error, S3Result};
-pub use crate::access::{ACL, acl_of};
-pub use crate::domain::TAGS;
-use crate::domain::UPLOAD;
 use crate::http::date;
 use crate::http::query::Query;
 use hayloft_common::limits::MAX_USER_METADATA;
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 /// Stored as sent and given back.
@@ -19,6 +16,14 @@ const CONTENT: [&str; 6] = [
     "content-type",
     "expires",
 ];
+/// The request header that names a canned ACL.
+pub const ACL: &str = "x-amz-acl";
+/// The request header that carries an object's tags.
+pub const TAGS: &str = "x-amz-tagging";
+/// The request and response headers of Object Lock.
+pub const LOCK_MODE: &str = "x-amz-object-lock-mode";
+pub const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+pub const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
 /// Where the website sends visitors of the object.
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
 /// The one kind of encryption by the server: by its disks.
@@ -32,13 +37,13 @@ pub const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/Au
 pub const DEFAULT_TYPE: &str = "binary/octet-stream";
 
 /// The headers to store with an object.
-pub fn to_store(headers: &HeaderMap) -> S3Result<Headers> {
+pub fn to_store(headers: &HeaderMap) -> S3Result<ObjectMetadata> {
     to_store_within(headers, MAX_USER_METADATA)
 }
 
 /// As [`to_store`], with another limit for the user's metadata.
-pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<Headers> {
-    let mut out = Headers::new();
+pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<ObjectMetadata> {
+    let mut out = Vec::new();
     for name in CONTENT {
         if let Some(value) = joined(headers, name)? {
             let value = if name == "content-encoding" { without_aws_chunked(&value) } else { value };
@@ -65,7 +70,7 @@ pub fn to_store_within(headers: &HeaderMap, max_metadata: usize) -> S3Result<Hea
             .with("Size", metadata.to_string())
             .with("MaxSizeAllowed", max_metadata.to_string()));
     }
-    Ok(out)
+    Ok(ObjectMetadata::from_headers(out))
 }
 
 /// The redirect that a request sets.
@@ -108,13 +113,9 @@ fn without_aws_chunked(value: &str) -> String {
 }
 
 /// Puts stored headers on an answer, then `response-*` parameters over them.
-pub fn to_answer(stored: &[(String, String)], query: &Query, out: &mut HeaderMap) -> S3Result<()> {
+pub fn to_answer(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) -> S3Result<()> {
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static(DEFAULT_TYPE));
-    for (name, value) in stored.iter().filter(|(name, _)| ![ACL, UPLOAD].contains(&name.as_str())) {
-        if name == TAGS {
-            out.insert("x-amz-tagging-count", HeaderValue::from(value.split('&').count()));
-            continue;
-        }
+    for (name, value) in metadata.response_headers() {
         // Stored by us or by another version: what is no header is left out rather than failing the read.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
         {
@@ -180,7 +181,7 @@ mod tests {
         ]);
         let stored = to_store(&sent).unwrap();
         assert_eq!(
-            stored.iter().map(|(n, v)| (n.as_str(), v.as_str())).collect::<Vec<_>>(),
+            stored.headers().collect::<Vec<_>>(),
             [
                 ("content-encoding", "gzip"),
                 ("content-type", "text/plain"),
@@ -199,22 +200,27 @@ mod tests {
     #[test]
     fn aws_chunked_alone_leaves_no_encoding() {
         let stored = to_store(&map(&[("content-encoding", "deflate, gzip")])).unwrap();
-        assert_eq!(stored[0].1, "deflate, gzip");
+        assert_eq!(stored.header("content-encoding"), Some("deflate, gzip"));
         let stored = to_store(&map(&[("content-encoding", "aws-chunked")])).unwrap();
-        assert!(stored.is_empty());
+        assert_eq!(stored, ObjectMetadata::default());
     }
 
     #[test]
     fn response_parameters_override() {
         let query = Query::parse("response-content-type=a%2Fb&response-expires=never").unwrap();
         let mut out = HeaderMap::new();
-        to_answer(&[("content-type".into(), "x/y".into())], &query, &mut out).unwrap();
+        to_answer(
+            &ObjectMetadata::from_headers(vec![("content-type".into(), "x/y".into())]),
+            &query,
+            &mut out,
+        )
+        .unwrap();
         assert_eq!(
             (&out["content-type"], &out["expires"]),
             (&HeaderValue::from_static("a/b"), &HeaderValue::from_static("never"))
         );
         let query = Query::parse("response-content-type=a%0D%0Ax:%20y").unwrap();
-        assert!(to_answer(&[], &query, &mut out).is_err(), "no header can be smuggled in");
+        assert!(to_answer(ObjectMetadata::EMPTY, &query, &mut out).is_err(), "no header can be smuggled in");
     }
 
     #[test]
@@ -233,7 +239,8 @@ mod tests {
         #[test]
         fn stored_headers_of_any_text_are_answered(name in any::<String>(), value in any::<String>()) {
             let mut out = HeaderMap::new();
-            prop_assert!(to_answer(&[(name, value)], &Query::default(), &mut out).is_ok());
+            let stored = serde_json::from_value(serde_json::json!([[name, value]])).unwrap();
+            prop_assert!(to_answer(&stored, &Query::default(), &mut out).is_ok());
         }
     }
 }

@@ -33,7 +33,6 @@ pub mod xml;
 
 pub use answer::S3Response;
 pub use config::S3Config;
-pub(crate) use tags::tags_of;
 
 use crate::auth::{Payload, PublicUrl};
 use crate::authorize::Requester;

@@ -1,10 +1,10 @@
 //! Retention and legal hold as requests state them: in headers and in XML bodies.
 
 use super::error::{S3Error, S3Result};
-use super::headers::text_of;
+use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, text_of};
 use super::xml;
 use hayloft_common::date::read_iso;
-use hayloft_common::schema::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, Lock, Retention, RetentionMode};
+use hayloft_common::schema::{Lock, Retention, RetentionMode};
 use http::HeaderMap;
 use serde::Deserialize;
 

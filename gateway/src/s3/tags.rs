@@ -1,32 +1,20 @@
-//! Tags of objects, in the form of the header `x-amz-tagging`. That is also how they are stored.
+//! Object tags in the `x-amz-tagging` request header.
 
 use super::error::{S3Error, S3Result};
 use super::headers::{TAGS, text_of};
 use super::xml;
-use crate::http::percent;
-use crate::http::query::Query;
 use hayloft_common::schema::setting::{Tag, TagSet};
 use http::HeaderMap;
 
-/// Tags as a header has them.
+/// Parses the header, without validating the tags.
 pub(super) fn read(text: &str) -> S3Result<TagSet> {
-    let query = Query::parse(text).map_err(|_| S3Error::argument(TAGS, text, "The header is malformed."))?;
-    let tag = |(key, value): (&str, &str)| Tag { key: key.to_owned(), value: value.to_owned() };
-    Ok(TagSet { tags: query.iter().map(tag).collect() })
+    TagSet::from_header(text).map_err(|_| S3Error::argument(TAGS, text, "The header is malformed."))
 }
 
-/// Tags as a header has them, once they are checked. `None`: there are none.
+/// Validates an object's tags and formats them as the header. `None` if there are none.
 pub(super) fn write(set: &TagSet) -> S3Result<Option<String>> {
-    set.check_for_object().map_err(S3Error::from)?;
-    let pair =
-        |tag: &Tag| format!("{}={}", percent::encode(&tag.key, true), percent::encode(&tag.value, true));
-    let pairs: Vec<String> = set.tags.iter().map(pair).collect();
-    Ok((!pairs.is_empty()).then(|| pairs.join("&")))
-}
-
-/// The tags of an object with these headers.
-pub(crate) fn tags_of(headers: &[(String, String)]) -> Vec<Tag> {
-    crate::authorize::tags_of(headers).into_iter().map(|(key, value)| Tag { key, value }).collect()
+    set.check_for_object()?;
+    Ok(set.to_header())
 }
 
 /// The tags that a request's header gives to its object.

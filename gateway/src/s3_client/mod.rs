@@ -20,7 +20,7 @@ use crate::s3::headers::BUCKET_ID;
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::env::Env;
-use hayloft_common::schema::setting;
+use hayloft_common::schema::setting::{self, TagSet};
 use http::{HeaderMap, Method, Response, StatusCode};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -207,7 +207,7 @@ impl RemoteBucket for S3Bucket {
         self.headers(key, version).await?.map(|headers| Ok(reply::head(&headers)?.0)).transpose()
     }
 
-    async fn tags(&self, key: &str, version: Option<&str>) -> Result<Option<String>, DomainError> {
+    async fn tags(&self, key: &str, version: Option<&str>) -> Result<TagSet, DomainError> {
         let reply = self.http.ask(&Call::get(key, &query(Some("tagging"), version))).await?;
         if reply.is_denied() {
             let action = if version.is_some() { "s3:GetObjectVersionTagging" } else { "s3:GetObjectTagging" };

@@ -10,7 +10,7 @@ use crate::s3::headers::{ALL_USERS, AUTHENTICATED_USERS, to_store_within};
 use crate::s3::xml::{Element, parse};
 use hayloft_common::date::read_iso;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::setting::{AccessList, Grant, Grantee, Permission};
+use hayloft_common::schema::setting::{AccessList, Grant, Grantee, Permission, Tag, TagSet};
 use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectVersion, Retention, RetentionMode};
 use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
@@ -50,10 +50,10 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     let etag = text(headers, "etag").map(etag_of).filter(|etag| !etag.is_empty());
     let etag = etag.ok_or_else(|| unexpected("it gives no ETag"))?;
     let modified = text(headers, header::LAST_MODIFIED.as_str()).and_then(date::parse_http);
-    let mut stored = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
-    lock(headers)?.set(&mut stored);
+    let mut metadata = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
+    metadata.set_lock(lock(headers)?);
     let (md5, data) = (md5(headers, &etag), ObjectData::Inline(Vec::new()));
-    let detail = ObjectDetail { headers: stored, checksum: None, parts: Vec::new(), data };
+    let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data };
     let version = ObjectVersion {
         detail: Some(Box::new(detail)),
         ..version(modified.unwrap_or_default() * 1000, size, etag)
@@ -271,16 +271,13 @@ pub(super) fn acl(xml: &[u8]) -> Result<RemoteAcl, DomainError> {
     Ok(RemoteAcl { list, untranslated })
 }
 
-/// Tags, as they stand in a header.
-pub(super) fn tags(xml: &[u8]) -> Result<Option<String>, DomainError> {
+pub(super) fn tags(xml: &[u8]) -> Result<TagSet, DomainError> {
     let root = document(xml, "Tagging")?;
     let tags = root.children.iter().filter(|element| element.name == "TagSet").flat_map(|set| &set.children);
-    let pairs = tags.filter_map(|tag| {
-        let (key, value) = (tag.child_text("Key")?, tag.child_text("Value")?);
-        Some(format!("{}={}", percent::encode(key, true), percent::encode(value, true)))
+    let tags = tags.filter_map(|tag| {
+        Some(Tag { key: tag.child_text("Key")?.to_owned(), value: tag.child_text("Value")?.to_owned() })
     });
-    let text = pairs.collect::<Vec<_>>().join("&");
-    Ok((!text.is_empty()).then_some(text))
+    Ok(TagSet { tags: tags.collect() })
 }
 
 #[cfg(test)]
@@ -302,7 +299,7 @@ mod tests {
         }
         let (RemoteHead { head: found, .. }, bytes) = head(&headers).unwrap();
         assert_eq!((found.version.size, bytes, found.version.modified_ms), (100, 10..15, 784_111_777_000));
-        assert_eq!(found.headers(), [("x-amz-meta-a".to_owned(), "1".to_owned())]);
+        assert_eq!(found.metadata().raw_entries(), [("x-amz-meta-a".to_owned(), "1".to_owned())]);
         assert!(md5(&headers, &found.version.etag).is_some() && md5(&headers, "9e10-2").is_none());
         headers.insert("x-amz-server-side-encryption", HeaderValue::from_static("aws:kms"));
         assert!(md5(&headers, &found.version.etag).is_none());
@@ -323,7 +320,7 @@ mod tests {
             matches!(&entries[0], Listed::Entry(entry) if entry.key == "b c+" && entry.version.etag == "e")
         );
         let tagging = "<Tagging><TagSet><Tag><Key>a b</Key><Value>1</Value></Tag></TagSet></Tagging>";
-        assert_eq!(tags(tagging.as_bytes()).unwrap().as_deref(), Some("a%20b=1"));
+        assert_eq!(tags(tagging.as_bytes()).unwrap().to_header().as_deref(), Some("a%20b=1"));
         assert!(message(b"<Error><Code>C</Code><Message>m</Message></Error>") == "m (C)");
     }
 

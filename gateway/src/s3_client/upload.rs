@@ -2,16 +2,16 @@
 
 use super::transport::{Call, Pairs};
 use super::{S3Bucket, reply};
-use crate::access::ACL;
 use crate::domain::{DomainError, Upload};
 use crate::http::body::ResponseBody;
 use crate::overlay::remote::unexpected;
+use crate::s3::headers::TAGS;
 use crate::s3::xml::XmlWriter;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::limits::{MAX_PARTS, MAX_USER_METADATA};
-use http::{HeaderMap, HeaderName, Method, header};
+use http::{HeaderMap, Method, header};
 use md5::{Digest as _, Md5};
 use std::io;
 use std::ops::Range;
@@ -46,20 +46,14 @@ async fn checksums(object: Upload<'_>, part_size: u64) -> Result<([u8; 16], Vec<
     Ok((whole, parts))
 }
 
-/// Whether a stored header is sent along. Locks and ACLs are not: their meaning depends on that store's accounts and settings.
-fn is_exported(name: &str) -> bool {
-    HeaderName::try_from(name).is_ok()
-        && !name.starts_with("x-amz-object-lock")
-        && !name.starts_with("hayloft")
-        && ![ACL, SOURCE].contains(&name)
-}
-
 impl S3Bucket {
     pub(super) async fn upload(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError> {
         let (md5, parts) = checksums(object, self.part_size).await?;
         let (md5, etag) = (hex::encode(md5), &object.head.version.etag);
-        let stored = object.head.headers().iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let plain: Vec<(&str, &str)> = stored.filter(|(name, _)| is_exported(name)).collect();
+        // Locks and ACLs are not sent: their meaning depends on that store's accounts and settings.
+        let tags = object.head.metadata().tags().to_header();
+        let headers = object.head.metadata().headers().filter(|(name, _)| *name != SOURCE);
+        let plain: Vec<(&str, &str)> = headers.chain(tags.as_deref().map(|tags| (TAGS, tags))).collect();
         let source = format!("{md5}:{etag}");
         let marked = [&plain[..], &[(SOURCE, &source)]].concat();
         let metadata =

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::env::Env;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::{BucketRow, KeyId};
+use hayloft_common::schema::{BucketRow, KeyId, ObjectMetadata};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::auth::{Caller, Payload, Proof};
 use hayloft_gateway::authorize::{self, AccessRequest, Action, Requester};
@@ -74,7 +74,7 @@ pub(crate) fn put_of(bucket: &Arc<Bucket>, key: &str, length: Option<u64>) -> Pu
     PutObject {
         bucket: bucket.clone(),
         key: key.into(),
-        headers: vec![("content-type".into(), "text/x-test".into())],
+        metadata: ObjectMetadata::from_headers(vec![("content-type".into(), "text/x-test".into())]),
         checks: BodyChecks { length, ..BodyChecks::default() },
     }
 }

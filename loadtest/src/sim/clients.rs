@@ -12,6 +12,7 @@ use crate::check::{self, Fault, Violation};
 use crate::history::{History, Outcome, State};
 use futures::future::BoxFuture;
 use hayloft_common::limits::MIN_PART_SIZE;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, ListRequest, ListStart,
     Listed, NamedPart, PutObject, UploadRef,
@@ -198,7 +199,7 @@ impl Site {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
                 let checks =
                     BodyChecks { length: (!cut.is_multiple_of(2)).then_some(len), ..BodyChecks::default() };
-                let put = PutObject { bucket, key: name, headers: named.headers(), checks };
+                let put = PutObject { bucket, key: name, metadata: named.metadata(), checks };
                 let body = body(&named, 0..named.len, cut);
                 front.gateway.objects.put(put, body).await.map(drop)
             })
@@ -241,11 +242,11 @@ impl Site {
             return false;
         };
         let named = Named { generation: self.history.generation(), ..source };
-        let (state, name, headers) = (named.state(), to.to_owned(), named.headers());
+        let (state, name, metadata) = (named.state(), to.to_owned(), named.metadata());
         let result = self.request(("copy", named.len), gateway, move |front| {
             Box::pin(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let copy = CopyObject { bucket, key: name, headers: Some(headers), checksum: None };
+                let copy = CopyObject { bucket, key: name, metadata: Some(metadata), checksum: None };
                 front.gateway.objects.copy(&head, copy).await.map(drop)
             })
         });
@@ -257,7 +258,7 @@ impl Site {
         let gateways = self.world.knobs.gateways.len();
         let named = Named::fresh(key, self.history.generation(), len);
         let first = random.random_range(0..gateways);
-        let Some(target) = self.create_upload(first, key, named.headers()).await else { return false };
+        let Some(target) = self.create_upload(first, key, named.metadata()).await else { return false };
         let mut parts = Vec::new();
         let mut offset = 0;
         while offset < len || parts.is_empty() {
@@ -308,7 +309,7 @@ impl Site {
     /// An upload with a part that is never completed: aborted, or left alone.
     pub(super) async fn abandon(&self, who: &str, random: &mut StdRng, gateway: usize, key: &str, len: u64) {
         let named = Named::fresh("abandoned", self.history.generation(), len);
-        let Some(target) = self.create_upload(gateway, key, named.headers()).await else { return };
+        let Some(target) = self.create_upload(gateway, key, named.metadata()).await else { return };
         self.part(gateway, &target, 1, &named, 0..len).await;
         self.world.log.event(who, format!("upload [{key}] #{} is abandoned", named.generation));
         if random.random_bool(0.5) {
@@ -319,18 +320,13 @@ impl Site {
         }
     }
 
-    async fn create_upload(
-        &self,
-        gateway: usize,
-        key: &str,
-        headers: Vec<(String, String)>,
-    ) -> Option<UploadRef> {
+    async fn create_upload(&self, gateway: usize, key: &str, metadata: ObjectMetadata) -> Option<UploadRef> {
         let name = key.to_owned();
         let created = self.request(("create upload", 0), gateway, move |front| {
             Box::pin(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
                 let target =
-                    CreateUpload { bucket: bucket.clone(), key: name.clone(), headers, checksum: None };
+                    CreateUpload { bucket: bucket.clone(), key: name.clone(), metadata, checksum: None };
                 let upload = front.gateway.objects.create_upload(target).await?;
                 Ok(UploadRef { bucket, key: name, upload })
             })

@@ -15,6 +15,7 @@ use crate::check::Violation;
 use crate::check::linear::{self, Call, Ended, Saw, Value, When};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{Body, BodyChecks, DomainError, Precondition, PutObject};
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -244,7 +245,12 @@ async fn write(
                 front.gateway.objects.delete_if(&bucket, &name, condition).await?;
                 return Ok(String::new());
             };
-            let put = PutObject { bucket, key: name, headers: Vec::new(), checks: BodyChecks::default() };
+            let put = PutObject {
+                bucket,
+                key: name,
+                metadata: ObjectMetadata::default(),
+                checks: BodyChecks::default(),
+            };
             let body = body(text, pieces, pause);
             front.gateway.objects.put_if(put, condition, judge_first, body).await.map(|done| done.etag)
         })

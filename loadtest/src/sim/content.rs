@@ -4,6 +4,7 @@ use crate::client::Content;
 use crate::history::{Generation, State};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{Body, DomainError, ObjectHead, OpenObject};
 use std::ops::Range;
 use std::time::Duration;
@@ -34,17 +35,20 @@ impl Named {
         State::Present { generation: self.generation, len: self.len }
     }
 
-    pub(super) fn headers(&self) -> Vec<(String, String)> {
-        vec![(NAME.into(), format!("{} {} {}", self.generation, self.origin.1, self.origin.0))]
+    pub(super) fn metadata(&self) -> ObjectMetadata {
+        ObjectMetadata::from_headers(vec![(
+            NAME.into(),
+            format!("{} {} {}", self.generation, self.origin.1, self.origin.0),
+        )])
     }
 
-    /// The generation that headers name.
-    pub(super) fn generation_of(headers: &[(String, String)]) -> Option<Generation> {
-        headers.iter().find(|(name, _)| name == NAME)?.1.split(' ').next()?.parse().ok()
+    /// The generation that the metadata names.
+    pub(super) fn generation_of(metadata: &ObjectMetadata) -> Option<Generation> {
+        metadata.header(NAME)?.split(' ').next()?.parse().ok()
     }
 
     pub(super) fn of(head: &ObjectHead) -> Option<Self> {
-        let (_, text) = head.headers().iter().find(|(name, _)| name == NAME)?;
+        let text = head.metadata().header(NAME)?;
         let mut words = text.splitn(3, ' ');
         let generation = words.next()?.parse().ok()?;
         let origin = words.next()?.parse().ok()?;

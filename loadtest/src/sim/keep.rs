@@ -9,7 +9,7 @@ use crate::check::{Did, Event, versions};
 use crate::history::{Generation, Outcome};
 use futures::future::{BoxFuture, join_all};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{Headers, Lock};
+use hayloft_common::schema::{Lock, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, DeleteOutcome, Deletion, DomainError, Gateway, ListVersions, Listed, Precondition,
     PutObject, VersionName, VersionStart,
@@ -73,8 +73,8 @@ fn id_of(name: VersionName) -> Option<VersionId> {
     }
 }
 
-fn marks_of(headers: &[(String, String)]) -> Vec<u64> {
-    let text = headers.iter().find(|(name, _)| name == MARKS).map_or("", |(_, text)| text);
+fn marks_of(metadata: &ObjectMetadata) -> Vec<u64> {
+    let text = metadata.header(MARKS).unwrap_or_default();
     text.split(' ').filter_map(|number| number.parse().ok()).collect()
 }
 
@@ -135,7 +135,7 @@ impl Act<'_> {
         let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<VersionName> {
             Box::pin(async move {
                 let checks = BodyChecks { length: Some(len), ..BodyChecks::default() };
-                let put = PutObject { bucket, key, headers: named.headers(), checks };
+                let put = PutObject { bucket, key, metadata: named.metadata(), checks };
                 let body = body(&named, 0..named.len, 1);
                 Ok(gateway.objects.put_if(put, condition, false, body).await?.version)
             })
@@ -213,25 +213,25 @@ impl Act<'_> {
         &self,
         operation: &str,
         version: VersionId,
-        change: impl Fn(&mut Headers) + Send + Sync + 'static,
+        change: impl Fn(&mut ObjectMetadata) + Send + Sync + 'static,
         did: Option<Did>,
     ) -> Outcome {
         let work = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<()> {
             Box::pin(async move {
-                let change = |headers: &mut Headers| {
-                    change(headers);
+                let change = |metadata: &mut ObjectMetadata| {
+                    change(metadata);
                     Ok(())
                 };
                 let name = Some(VersionName::Kept(version));
-                gateway.objects.change_headers(&bucket, &key, name, change).await.map(drop)
+                gateway.objects.update_metadata(&bucket, &key, name, change).await.map(drop)
             })
         };
         outcome(&self.call(operation, work, |_| did).await)
     }
 
     async fn hold(&self, version: VersionId, on: bool) {
-        let change = move |headers: &mut Headers| {
-            Lock { legal_hold: Some(on), ..Lock::of(headers) }.set(headers);
+        let change = move |metadata: &mut ObjectMetadata| {
+            metadata.set_lock(Lock { legal_hold: Some(on), ..metadata.lock() });
         };
         self.change(if on { "hold" } else { "end hold" }, version, change, Some(Did::Held(version, on)))
             .await;
@@ -239,15 +239,14 @@ impl Act<'_> {
 
     async fn mark(&self, version: VersionId) {
         let number = self.shelf.numbers.fetch_add(1, Ordering::Relaxed);
-        let change = move |headers: &mut Headers| {
-            let mut marks = marks_of(headers);
+        let change = move |metadata: &mut ObjectMetadata| {
+            let mut marks = marks_of(metadata);
             // It may be made a second time, on what the first has left.
             if !marks.contains(&number) {
                 marks.push(number);
             }
-            headers.retain(|(name, _)| name != MARKS);
             let text = marks.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-            headers.push((MARKS.to_owned(), text));
+            metadata.set_header(MARKS, Some(text));
         };
         let outcome = self.change("mark", version, change, None).await;
         self.note(|key| key.marks.push((version, number, outcome)));
@@ -276,7 +275,7 @@ impl Act<'_> {
     }
 
     /// Reads the object, or one version, and every byte of it: whether there is one, and what is stored with it.
-    async fn look(&self, version: Option<VersionId>) -> Result<Option<Headers>, Failure> {
+    async fn look(&self, version: Option<VersionId>) -> Result<Option<ObjectMetadata>, Failure> {
         let open = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<_> {
             Box::pin(async move {
                 let opened = match version.map(VersionName::Kept) {
@@ -305,10 +304,10 @@ impl Act<'_> {
         let object = match opened.await {
             Ok(None) => return Ok(None),
             Ok(Some(object)) => object,
-            Err(error) if is_marker(&error) => return Ok(Some(Headers::new())),
+            Err(error) if is_marker(&error) => return Ok(Some(ObjectMetadata::default())),
             Err(error) => return Err(error),
         };
-        let headers = object.head.headers().to_vec();
+        let metadata = object.head.metadata().clone();
         let Some(named) = Named::of(&object.head) else {
             self.site.violated(self.key, "a version without its name".into());
             return Ok(None);
@@ -319,7 +318,7 @@ impl Act<'_> {
         if let Some(wrong) = wrong.await? {
             self.site.violated(self.key, format!("{wrong}; the version claims to be {named:?}"));
         }
-        Ok(Some(headers))
+        Ok(Some(metadata))
     }
 
     /// Lists what is kept, in pages.
@@ -383,21 +382,21 @@ impl Act<'_> {
             self.site.violated(self.key, format!("{strange} delete markers that nobody was told of"));
         }
         for (version, is_marker) in listed {
-            let headers = match self.look(Some(version)).await {
-                Ok(headers) => headers.unwrap_or_default(),
+            let metadata = match self.look(Some(version)).await {
+                Ok(metadata) => metadata.unwrap_or_default(),
                 Err(failure) => {
                     fault(&format!("version {version}"), failure);
                     continue;
                 }
             };
             if !is_marker {
-                self.judge_version(&known, version, &headers);
+                self.judge_version(&known, version, &metadata);
             }
         }
     }
 
-    fn judge_version(&self, known: &Key, version: VersionId, headers: &Headers) {
-        let generation = Named::generation_of(headers);
+    fn judge_version(&self, known: &Key, version: VersionId, metadata: &ObjectMetadata) {
+        let generation = Named::generation_of(metadata);
         match generation.and_then(|generation| known.puts.get(&generation)) {
             Some((Outcome::Unknown, _)) => {}
             Some((Outcome::Acked, told)) if *told == Some(version) => {}
@@ -406,7 +405,7 @@ impl Act<'_> {
                 self.site.violated(self.key, what);
             }
         }
-        let marks = marks_of(headers);
+        let marks = marks_of(metadata);
         for (_, number, outcome) in known.marks.iter().filter(|(of, ..)| *of == version) {
             let times = marks.iter().filter(|mark| *mark == number).count();
             let is_right = match outcome {

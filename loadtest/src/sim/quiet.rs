@@ -9,6 +9,7 @@ use super::run::set_up;
 use super::world::World;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_gateway::domain::{Body, BodyChecks, Precondition, PutDone, PutObject};
 use hayloft_gateway::limits::DomainConfig;
@@ -114,7 +115,7 @@ pub(super) async fn put(
         Box::pin(async move {
             let bucket = front.gateway.control.resolve(BUCKET).await?;
             let checks = BodyChecks { length: Some(len as u64), ..BodyChecks::default() };
-            let put = PutObject { bucket, key: name, headers: Vec::new(), checks };
+            let put = PutObject { bucket, key: name, metadata: ObjectMetadata::default(), checks };
             front.gateway.objects.put_if(put, condition, false, body(len, pause)).await
         })
     })

@@ -139,7 +139,7 @@ async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
     network.reset(GATEWAY, 2);
     network.heal(&one);
     tokio::time::sleep(30 * SECOND).await;
-    objects.change_headers(&bucket, KEY, Some(version), |_| Ok(())).await.unwrap();
+    objects.update_metadata(&bucket, KEY, Some(version), |_| Ok(())).await.unwrap();
     site.world.crash(0, true, 0);
     network.heal(&two);
     tokio::time::sleep(30 * SECOND).await;

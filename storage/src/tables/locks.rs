@@ -13,7 +13,7 @@ use hayloft_common::schema::{Lock, ObjectRow, ObjectVersion, Slot};
 pub(super) type Others<'a, R> = dyn Fn(&[u8]) -> Result<Option<R>, TablesError> + 'a;
 
 fn lock_of(version: &ObjectVersion) -> Lock {
-    version.detail.as_ref().map(|detail| Lock::of(&detail.headers)).unwrap_or_default()
+    version.detail.as_ref().map(|detail| detail.metadata.lock()).unwrap_or_default()
 }
 
 /// Refuses to put `new` in the place of `old` if that ends a locked version, or its retention. `read`: see `React::check_change`.
@@ -51,7 +51,9 @@ pub(super) fn check(
 mod tests {
     use super::*;
     use hayloft_common::id::{BucketId, VersionId};
-    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectState, Retention, RetentionMode};
+    use hayloft_common::schema::{
+        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, Retention, RetentionMode,
+    };
     use hayloft_common::stamp::Stamp;
 
     fn at(micros: u64) -> Stamp {
@@ -60,10 +62,10 @@ mod tests {
 
     fn row(slot: Slot, id: VersionId, lock: Option<Lock>) -> ObjectRow {
         let state = lock.map_or(ObjectState::Tombstone, |lock| {
-            let mut headers = Vec::new();
-            lock.set(&mut headers);
+            let mut metadata = ObjectMetadata::default();
+            metadata.set_lock(lock);
             let data = ObjectData::Inline(Vec::new());
-            let detail = Some(Box::new(ObjectDetail { headers, checksum: None, parts: Vec::new(), data }));
+            let detail = Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data }));
             let (etag, modified_ms) = ("e".to_owned(), 0);
             ObjectState::Live(Box::new(ObjectVersion {
                 id,

@@ -429,13 +429,17 @@ impl Began {
 mod tests {
     use super::*;
     use hayloft_common::id::BucketId;
-    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectState, ObjectVersion};
+    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion};
     use hayloft_common::stamp::Stamp;
 
     #[expect(clippy::unnecessary_wraps, reason = "as a node answers")]
     fn row(micros: u64, version: Option<u8>) -> Option<Vec<u8>> {
-        let detail =
-            ObjectDetail { headers: vec![], checksum: None, parts: vec![], data: ObjectData::Inline(vec![]) };
+        let detail = ObjectDetail {
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+            parts: vec![],
+            data: ObjectData::Inline(vec![]),
+        };
         let live = |id| {
             ObjectState::Live(Box::new(ObjectVersion {
                 id: VersionId([id; 16]),

@@ -9,8 +9,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, VersionId};
 use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Role, ZoneRedundancy, compute};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion,
-    Row, Slot, TableId,
+    BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
+    ObjectVersion, Row, Slot, TableId,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cluster::Cluster;
@@ -276,7 +276,7 @@ pub(crate) fn object(key: &str, micros: u64, id: VersionId, blocks: Vec<BlockEnt
 }
 
 pub(crate) fn object_of(key: &str, micros: u64, id: VersionId, size: u64, data: ObjectData) -> ObjectRow {
-    let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
     let state = ObjectState::Live(Box::new(ObjectVersion {
         id,
         modified_ms: 0,

@@ -9,8 +9,8 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, VersionId};
 use hayloft_common::layout::{ActiveLayout, Parameters, Partition, Phase, Role, ZoneRedundancy, compute};
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Row, Slot,
-    TableId,
+    BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion,
+    Row, Slot, TableId,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::agree::Agreement;
@@ -316,7 +316,7 @@ fn version(n: u32) -> VersionId {
 
 fn object(n: u32) -> ObjectRow {
     let data = ObjectData::Inline(n.to_le_bytes().to_vec());
-    let detail = ObjectDetail { headers: vec![], checksum: None, parts: vec![], data };
+    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
     ObjectRow {
         bucket: bucket(n),
         shard: 0,

@@ -1,6 +1,7 @@
 //! Tags of a bucket, by S3's rules.
 
 use super::{Refusal, Setting};
+use crate::percent::{self, PercentError};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -43,6 +44,23 @@ impl Setting for Tagging {
 }
 
 impl TagSet {
+    /// Parses the syntax of the `x-amz-tagging` header, `a=1&b=2`. The tags are not validated.
+    pub fn from_header(text: &str) -> Result<Self, PercentError> {
+        let tags = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+            Ok(Tag { key: percent::decode(key, true)?, value: percent::decode(value, true)? })
+        });
+        Ok(Self { tags: tags.collect::<Result<_, _>>()? })
+    }
+
+    /// The value of the `x-amz-tagging` header. `None` if there are no tags.
+    pub fn to_header(&self) -> Option<String> {
+        let pair =
+            |tag: &Tag| format!("{}={}", percent::encode(&tag.key, true), percent::encode(&tag.value, true));
+        let pairs: Vec<String> = self.tags.iter().map(pair).collect();
+        (!pairs.is_empty()).then(|| pairs.join("&"))
+    }
+
     /// Refuses what is no set of tags of an object.
     pub fn check_for_object(&self) -> Result<(), Refusal> {
         self.check(MAX_OBJECT_TAGS)

@@ -1,6 +1,4 @@
-//! ACLs: of buckets and of objects, in headers and as documents. What they can say: [`AccessList`].
-//!
-//! An object's stands among its stored headers, and is never given back with them.
+//! Bucket and object ACLs, in request headers and in XML documents. [`AccessList`] is their model.
 
 use super::{Context, empty, owner, xml_response};
 use crate::access::AclRefusal;
@@ -8,11 +6,9 @@ use crate::auth::{AuthError, KeyLookup as _};
 use crate::domain::{Bucket, DomainError};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
-use crate::s3::headers::{
-    ACL as HEADER, ALL_USERS as EVERYBODY, AUTHENTICATED_USERS as KEYS, acl_of, text_of,
-};
+use crate::s3::headers::{ACL as HEADER, ALL_USERS as EVERYBODY, AUTHENTICATED_USERS as KEYS, text_of};
 use crate::s3::xml::{self, Element, XmlWriter};
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{
     self, AccessList, Acl, CannedAcl, Grant, Grantee, MAX_GRANTS, ObjectOwnership, OwnershipControls,
     Permission, Setting as _,
@@ -126,9 +122,9 @@ fn of_document(bytes: &[u8], owner: &str) -> S3Result<AccessList> {
     of_grants(owner, grants)
 }
 
-/// Adds to an object's headers the ACL that its request asks for.
-pub(super) async fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
-    headers.retain(|(name, _)| name != HEADER);
+/// Sets the ACL that the request's headers give to a new object. A copy never inherits its source's ACL.
+pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result<()> {
+    metadata.set_acl(&AccessList::PRIVATE);
     let Some(acl) = of_request(&cx.request.headers, owner(&cx.request).0)? else { return Ok(()) };
     let canned = text_of(&cx.request.headers, HEADER)?;
     // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
@@ -143,7 +139,7 @@ pub(super) async fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
         (Some(OWNER_READ), Some(guest)) => of_guest(cx, guest, Permission::Read).await?,
         _ => acl,
     };
-    set(headers, &acl);
+    metadata.set_acl(&acl);
     Ok(())
 }
 
@@ -211,13 +207,13 @@ fn is_bucket_owners(ownership: Option<ObjectOwnership>, acl: &AccessList) -> boo
     }
 }
 
-/// The bucket's owner, if the bucket's ownership setting gives it an upload that has these stored headers.
+/// The bucket's owner, if the bucket's ownership setting gives it an upload that has this metadata.
 pub(super) async fn imposed_owner(
     cx: &Context,
     bucket: &Bucket,
-    headers: &Headers,
+    metadata: &ObjectMetadata,
 ) -> S3Result<Option<Owner>> {
-    if is_bucket_owners(ownership(cx, bucket).await?, &acl_of(headers)) {
+    if is_bucket_owners(ownership(cx, bucket).await?, &metadata.acl()) {
         Owner::of_bucket(cx).await.map(Some)
     } else {
         Ok(None)
@@ -232,13 +228,6 @@ pub(super) fn check_ownership(controls: &OwnershipControls, acl: &AccessList) ->
         return Err(S3Error::new(Code::InvalidBucketAclWithObjectOwnership, text));
     }
     Ok(())
-}
-
-fn set(headers: &mut Headers, acl: &AccessList) {
-    headers.retain(|(name, _)| name != HEADER);
-    if *acl != AccessList::PRIVATE {
-        headers.push((HEADER.to_owned(), acl.to_string()));
-    }
 }
 
 /// Refuses an ACL that the bucket does not take, or that is for keys that are not there.
@@ -313,7 +302,7 @@ pub(in crate::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Res
     cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
     let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
-    let (acl, bucket_owner) = (acl_of(head.headers()), Owner::of_bucket(&cx).await?);
+    let (acl, bucket_owner) = (head.metadata().acl(), Owner::of_bucket(&cx).await?);
     let ownership = ownership(&cx, &bucket).await?;
     // An object's writer is not recorded.
     let owner = if is_bucket_owners(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
@@ -362,11 +351,11 @@ pub(super) async fn of_new_bucket(cx: &Context) -> S3Result<AccessList> {
 pub(in crate::s3) async fn put_object(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let owner = Owner::caller(&cx);
     let acl = wanted(&mut cx, &owner.id).await?;
-    let change = |headers: &mut Headers| {
-        set(headers, &acl);
+    let change = |metadata: &mut ObjectMetadata| {
+        metadata.set_acl(&acl);
         Ok(())
     };
-    cx.change_headers(&bucket, change).await?;
+    cx.update_metadata(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }
 

@@ -13,27 +13,27 @@ use crate::s3::{S3Response, checksum};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::ACCOUNT;
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 impl Context {
     /// Refuses an object that its ACL or its tags close to the caller.
     pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
-        self.permit()?.check_object(head.headers()).map_err(|error| self.refusal(error))
+        self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
     }
 
-    /// Changes the stored headers of the authorized version, if its ACL and tags allow that at the time. Returns its id.
-    pub(super) async fn change_headers(
+    /// Changes the metadata of the authorized version, if its ACL and tags allow that at the time. Returns its id.
+    pub(super) async fn update_metadata(
         &self,
         bucket: &Bucket,
-        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> S3Result<VersionId> {
         let permit = self.permit()?;
-        let checked = |headers: &mut Headers| {
-            permit.check_object(headers)?;
-            change(headers)
+        let checked = |metadata: &mut ObjectMetadata| {
+            permit.check_object(metadata)?;
+            change(metadata)
         };
-        Ok(self.gateway.overlay.change_headers(bucket, self.object_key()?, self.version(), checked).await?)
+        Ok(self.gateway.overlay.update_metadata(bucket, self.object_key()?, self.version(), checked).await?)
     }
 
     /// The id of the caller's access key.

@@ -13,7 +13,7 @@ use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
 use crate::s3::headers::{self, REDIRECT};
 use crate::s3::xml::XmlWriter;
 use crate::s3::{S3Response, checksum, conceal};
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use std::sync::Arc;
 
 /// Finds the source and judges its conditions.
@@ -34,7 +34,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
         };
         conceal::error(&permit, error)
     })?;
-    permit.check_object(head.headers()).map_err(|error| cx.refusal(error))?;
+    permit.check_object(head.metadata()).map_err(|error| cx.refusal(error))?;
     let verdict = conditions(&request.headers, "x-amz-copy-source-")?
         .judge(&head.version.etag, head.version.modified_ms / 1000);
     match verdict {
@@ -76,17 +76,14 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
         ));
     }
-    let mut stored = replaced
-        .or_else(|| with_redirect(head.headers(), redirect))
-        .unwrap_or_else(|| head.headers().to_vec());
-    // The ACL is the copy's own.
+    let mut stored = replaced.unwrap_or_else(|| with_redirect(head.metadata(), redirect));
     acl::add(&cx, &mut stored).await?;
-    tags::copy(&cx, replace_tags, (&source_permit, head.headers()), &mut stored).await?;
+    tags::copy(&cx, replace_tags, (&source_permit, head.metadata()), &mut stored).await?;
     lock::add(&cx, &bucket, &mut stored).await?;
     // A copy has a full-object checksum, even if the source's is composite.
     let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
-    let copy = CopyObject { bucket, key, headers: Some(stored), checksum: algorithm };
+    let copy = CopyObject { bucket, key, metadata: Some(stored), checksum: algorithm };
     let done = cx.gateway.overlay.copy_if(&head, copy, condition).await?;
     let mut xml = XmlWriter::with_root("CopyObjectResult");
     xml.text("LastModified", &date::iso(done.modified_ms)).etag(&done.etag);
@@ -116,14 +113,11 @@ async fn tell_source(
     Ok(())
 }
 
-/// The source's headers with another redirect: a redirect is never copied. `None` if nothing changes.
-fn with_redirect(source: &[(String, String)], redirect: Option<String>) -> Option<Headers> {
-    let has_one = source.iter().any(|(name, _)| name == REDIRECT);
-    if !has_one && redirect.is_none() {
-        return None;
-    }
-    let kept = source.iter().filter(|(name, _)| name != REDIRECT).cloned();
-    Some(kept.chain(redirect.map(|r| (REDIRECT.to_owned(), r))).collect())
+/// The source's metadata with the request's redirect. S3 never copies a redirect.
+fn with_redirect(source: &ObjectMetadata, redirect: Option<String>) -> ObjectMetadata {
+    let mut metadata = source.clone();
+    metadata.set_header(REDIRECT, redirect);
+    metadata
 }
 
 pub(in crate::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
@@ -162,10 +156,10 @@ mod tests {
 
     #[test]
     fn a_redirect_is_not_copied() {
-        let source = [("content-type".to_owned(), "a/b".to_owned())];
-        assert_eq!(with_redirect(&source, None), None);
-        let both = with_redirect(&source, Some("/x".into())).unwrap();
-        assert_eq!(both.len(), 2);
-        assert_eq!(with_redirect(&both, None).unwrap(), source);
+        let source = ObjectMetadata::from_headers(vec![("content-type".to_owned(), "a/b".to_owned())]);
+        assert_eq!(with_redirect(&source, None), source);
+        let both = with_redirect(&source, Some("/x".into()));
+        assert_eq!(both.headers().count(), 2);
+        assert_eq!(with_redirect(&both, None), source);
     }
 }

@@ -76,7 +76,7 @@ async fn expiry(cx: &Context, bucket: &Bucket, head: &ObjectHead) -> S3Result<Op
         return Ok(None);
     };
     let written = (head.version.size, head.version.modified_ms);
-    Ok(lifecycle::expiry(&rules, cx.object_key()?, written, head.headers()))
+    Ok(lifecycle::expiry(&rules, cx.object_key()?, written, head.metadata()))
 }
 
 /// Checks the parameters; returns the part that is asked for.
@@ -119,8 +119,8 @@ fn answer_head(
         Verdict::Proceed => {}
         Verdict::Failed(name) => return Err(precondition_failed(name)),
         Verdict::NotModified => {
-            for (name, value) in head.headers() {
-                match name.as_str() {
+            for (name, value) in head.metadata().headers() {
+                match name {
                     "cache-control" => set(&mut headers, "cache-control", value),
                     "expires" => set(&mut headers, "expires", value),
                     _ => {}
@@ -131,7 +131,7 @@ fn answer_head(
             return Ok((response, None));
         }
     }
-    to_answer(head.headers(), query, &mut headers)?;
+    to_answer(head.metadata(), query, &mut headers)?;
     set(&mut headers, "accept-ranges", "bytes");
     let chosen = choose(asked, head, modified_secs)?;
     let (status, bytes) = match chosen {

@@ -5,7 +5,7 @@ use crate::domain::{Bucket, Gateway, TRANSITION_MINIMUM};
 use crate::http::{date, percent};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
-use crate::s3::tags::tags_of;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{Aged, Lifecycle};
 use std::sync::Arc;
 
@@ -58,9 +58,9 @@ pub(super) fn expiry(
     rules: &Lifecycle,
     key: &str,
     written: (u64, u64),
-    stored: &[(String, String)],
+    metadata: &ObjectMetadata,
 ) -> Option<String> {
-    let tags = tags_of(stored);
+    let tags = metadata.tags().tags;
     let object = Aged { key, size: written.0, tags: Some(&tags), since_ms: written.1 };
     let (when, rule) = rules.first_to_expire(&object)?;
     let id = percent::encode(rule.id.as_deref().unwrap_or_default(), true);

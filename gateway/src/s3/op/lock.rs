@@ -15,7 +15,7 @@ use hayloft_common::date::write_iso;
 use hayloft_common::schema::setting::{
     Enabled, ObjectLock, Setting as _, Versioning, VersioningStatus, encode,
 };
-use hayloft_common::schema::{Headers, Lock, RetentionMode};
+use hayloft_common::schema::{Lock, ObjectMetadata, RetentionMode};
 use http::StatusCode;
 use std::sync::Arc;
 
@@ -64,8 +64,8 @@ async fn check_bucket(cx: &Context, bucket: &Bucket) -> S3Result<ObjectLock> {
     configuration(cx, bucket).await?.ok_or_else(missing)
 }
 
-/// Locks what a request is to store as it says, or else as the bucket does. What `headers` say of the source of a copy ends there.
-pub(super) async fn add(cx: &Context, bucket: &Bucket, headers: &mut Headers) -> S3Result<()> {
+/// Sets a new object's lock from the request, or else from the bucket's default retention. A copy never inherits its source's lock.
+pub(super) async fn add(cx: &Context, bucket: &Bucket, metadata: &mut ObjectMetadata) -> S3Result<()> {
     let now_ms = cx.request.requester.now_secs * 1000;
     let mut lock = of_request(&cx.request.headers, now_ms)?;
     let rules = if lock == Lock::default() {
@@ -74,7 +74,7 @@ pub(super) async fn add(cx: &Context, bucket: &Bucket, headers: &mut Headers) ->
         Some(check_bucket(cx, bucket).await?)
     };
     lock.retention = lock.retention.or_else(|| rules?.retention(now_ms));
-    lock.set(headers);
+    metadata.set_lock(lock);
     Ok(())
 }
 
@@ -94,7 +94,7 @@ async fn lock_of(cx: &Context, bucket: &Bucket) -> S3Result<Lock> {
     check_bucket(cx, bucket).await?;
     let head = cx.gateway.overlay.head(bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
-    Ok(Lock::of(head.headers()))
+    Ok(head.metadata().lock())
 }
 
 fn nothing_set() -> S3Error {
@@ -114,16 +114,16 @@ pub(in crate::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3
     check_bucket(&cx, &bucket).await?;
     let (key, next, now_ms) = (cx.object_key()?, wanted(&cx).retention, cx.request.requester.now_secs * 1000);
     let bypass = bypasses(&cx, cx.permit()?)?;
-    let change = |headers: &mut Headers| {
-        let lock = Lock::of(headers);
+    let change = |metadata: &mut ObjectMetadata| {
+        let lock = metadata.lock();
         if !lock.allows_retention(next, now_ms, bypass) {
             let why = "its retention can be made longer only".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }
-        Lock { retention: next, ..lock }.set(headers);
+        metadata.set_lock(Lock { retention: next, ..lock });
         Ok(())
     };
-    cx.change_headers(&bucket, change).await?;
+    cx.update_metadata(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -138,15 +138,15 @@ pub(in crate::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     check_bucket(&cx, &bucket).await?;
     let (key, hold) = (cx.object_key()?, wanted(&cx).legal_hold == Some(true));
     let may_end = cx.permit()?.allows(Action { name: "s3:PutObjectLegalHold", right: Right::Owner });
-    let change = |headers: &mut Headers| {
-        let lock = Lock::of(headers);
+    let change = |metadata: &mut ObjectMetadata| {
+        let lock = metadata.lock();
         if lock.legal_hold == Some(true) && !hold && !may_end {
             let why = "only the bucket's owner may end its legal hold".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }
-        Lock { legal_hold: Some(hold), ..lock }.set(headers);
+        metadata.set_lock(Lock { legal_hold: Some(hold), ..lock });
         Ok(())
     };
-    cx.change_headers(&bucket, change).await?;
+    cx.update_metadata(&bucket, change).await?;
     Ok(empty(StatusCode::OK))
 }

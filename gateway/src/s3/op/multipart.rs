@@ -7,16 +7,15 @@ use super::{
     write_checksum, xml_response,
 };
 use crate::domain::{
-    Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, Initiator, NamedPart, PutDone,
-    UploadRef,
+    Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, NamedPart, PutDone, UploadRef,
 };
 use crate::http::{date, percent};
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::{self, CompletedPart, XmlWriter};
 use crate::s3::{S3Response, checksum, headers};
 use hayloft_common::limits::MAX_PARTS;
-use hayloft_common::schema::ChecksumKind;
 use hayloft_common::schema::setting::{Aged, Lifecycle};
+use hayloft_common::schema::{ChecksumKind, Initiator, ObjectMetadata};
 use http::{HeaderMap, StatusCode};
 use std::sync::Arc;
 
@@ -37,10 +36,10 @@ pub(in crate::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     tags::add(&cx, &mut stored)?;
     lock::add(&cx, &bucket, &mut stored).await?;
     let (id, name) = owner(request);
-    Initiator { id: id.to_owned(), name: name.to_owned() }.add_to(&mut stored);
+    stored.set_initiator(Some(&Initiator { id: id.to_owned(), name: name.to_owned() }));
     let sum = checksum::of_upload(&request.headers)?;
     let rules = lifecycle::of(&cx.gateway, &bucket).await?;
-    let upload = CreateUpload { bucket: bucket.clone(), key: key.clone(), headers: stored, checksum: sum };
+    let upload = CreateUpload { bucket: bucket.clone(), key: key.clone(), metadata: stored, checksum: sum };
     let upload = cx.gateway.objects.create_upload(upload).await?;
     let mut xml = XmlWriter::with_root("InitiateMultipartUploadResult");
     xml.text("Bucket", &request.bucket).text("Key", &key).text("UploadId", &upload.to_string());
@@ -96,7 +95,7 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
         xml.text("EncodingType", "url");
     }
     write_initiator(&mut xml, "Initiator", &listing.upload, request);
-    match acl::imposed_owner(&cx, &target.bucket, &listing.headers).await? {
+    match acl::imposed_owner(&cx, &target.bucket, &listing.metadata).await? {
         Some(owner) => owner.write(&mut xml),
         None => write_initiator(&mut xml, "Owner", &listing.upload, request),
     }
@@ -178,13 +177,13 @@ async fn expiry(
 ) -> Option<String> {
     let written = (done.size, done.modified_ms);
     if !rules.has_tags() {
-        return lifecycle::expiry(rules, key, written, &[]);
+        return lifecycle::expiry(rules, key, written, ObjectMetadata::EMPTY);
     }
     // The tags came with CreateMultipartUpload. The object is stored by now, so a failure to read them must not fail the request.
     let head = cx.gateway.objects.head_version(bucket, key, Some(done.version), None).await;
     let head =
         head.inspect_err(|error| tracing::warn!(%error, "x-amz-expiration omitted: cannot read the tags"));
-    lifecycle::expiry(rules, key, written, head.ok()?.headers())
+    lifecycle::expiry(rules, key, written, head.ok()?.metadata())
 }
 
 /// Refuses a checksum type, or part checksums of an algorithm, that differ from the upload's.

@@ -43,7 +43,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     // Until here nothing of the body was read: a refusal comes before it.
     let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
-    let put = PutObject { bucket, key, headers: stored, checks };
+    let put = PutObject { bucket, key, metadata: stored, checks };
     let gateway = cx.gateway.clone();
     let store = |body| gateway.overlay.put_if(put, condition, waits, body);
     let done = with_body(cx, length, trailer, store).await?;

@@ -1,44 +1,40 @@
-//! Tags of objects. They stand among the stored headers, as the header of a PUT says them, and are never given back with those.
+//! GetObjectTagging, PutObjectTagging and DeleteObjectTagging, and the tags of new objects.
 
 use super::{Context, empty, xml_response};
 use crate::authorize::Permit;
 use crate::domain::{Bucket, DomainError};
 use crate::s3::actions::Document;
 use crate::s3::error::S3Result;
-use crate::s3::headers::TAGS;
-use crate::s3::tags::{of_request, tags_of, write};
+use crate::s3::tags::of_request;
 use crate::s3::{S3Response, xml};
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{TagSet, Tagging};
 use http::StatusCode;
 use std::sync::Arc;
 
-fn set(headers: &mut Headers, tags: Option<&String>) {
-    headers.retain(|(name, _)| name != TAGS);
-    headers.extend(tags.map(|tags| (TAGS.to_owned(), tags.clone())));
-}
-
-/// Adds the tags that a request brings to the headers of its object.
-pub(super) fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
-    set(headers, write(&of_request(&cx.request.headers)?)?.as_ref());
+/// Sets the tags that the request's header gives to a new object.
+pub(super) fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result<()> {
+    let tags = of_request(&cx.request.headers)?;
+    tags.check_for_object()?;
+    metadata.set_tags(&tags);
     Ok(())
 }
 
-/// The same for a copy: `replace`: those of the request, else the source's.
+/// Sets the tags of a copy: the request's if `replace` is set, otherwise the source's.
 pub(super) async fn copy(
     cx: &Context,
     replace: bool,
-    (source_permit, source): (&Permit, &[(String, String)]),
-    headers: &mut Headers,
+    (source_permit, source): (&Permit, &ObjectMetadata),
+    metadata: &mut ObjectMetadata,
 ) -> S3Result<()> {
     if replace {
-        return add(cx, headers);
+        return add(cx, metadata);
     }
-    let copied = source.iter().find(|(name, _)| name == TAGS).map(|(_, tags)| tags);
-    if copied.is_some() {
-        cx.authorize_copied_tags(source_permit, TagSet { tags: tags_of(source) }).await?;
+    let copied = source.tags();
+    metadata.set_tags(&copied);
+    if !copied.tags.is_empty() {
+        cx.authorize_copied_tags(source_permit, copied).await?;
     }
-    set(headers, copied);
     Ok(())
 }
 
@@ -47,7 +43,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
     cx.gateway.overlay.copy_up(&bucket, cx.object_key()?).await?;
     let head = cx.gateway.objects.head_version(&bucket, cx.object_key()?, cx.version(), None).await?;
     cx.check_object(&head)?;
-    let mut tags = tags_of(head.headers());
+    let mut tags = head.metadata().tags().tags;
     tags.sort_by(|a, b| a.key.cmp(&b.key));
     let tagging = Tagging { set: TagSet { tags } };
     let xml = xml::write_setting(&tagging).map_err(|e| DomainError::Internal(e.to_string()))?;
@@ -57,25 +53,21 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
 }
 
 pub(in crate::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let tags = if let Document::Tags(set) = cx.document() { write(set)? } else { None };
+    let tags = if let Document::Tags(set) = cx.document() { set } else { &TagSet::default() };
+    tags.check_for_object()?;
     replace(&cx, &bucket, tags, StatusCode::OK).await
 }
 
 pub(in crate::s3) async fn delete(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    replace(&cx, &bucket, None, StatusCode::NO_CONTENT).await
+    replace(&cx, &bucket, &TagSet::default(), StatusCode::NO_CONTENT).await
 }
 
-async fn replace(
-    cx: &Context,
-    bucket: &Bucket,
-    tags: Option<String>,
-    status: StatusCode,
-) -> S3Result<S3Response> {
-    let change = |headers: &mut Headers| {
-        set(headers, tags.as_ref());
+async fn replace(cx: &Context, bucket: &Bucket, tags: &TagSet, status: StatusCode) -> S3Result<S3Response> {
+    let change = |metadata: &mut ObjectMetadata| {
+        metadata.set_tags(tags);
         Ok(())
     };
-    let changed = cx.change_headers(bucket, change).await?;
+    let changed = cx.update_metadata(bucket, change).await?;
     let mut response = empty(status);
     cx.tell_version(response.headers_mut(), bucket, changed).await?;
     Ok(response)

@@ -1,0 +1,264 @@
+//! An object's metadata: its HTTP headers, tags, ACL and lock, and what Hayloft records about how it was written.
+//!
+//! The stored form is a list of name-value pairs, in which everything but the HTTP headers has a reserved name. Only this module
+//! knows those names and the syntax of their values. The list is also the form in memory, and each accessor parses its own entry
+//! on demand, for two reasons:
+//!
+//! - Replicas compare rows by hash, so a row must encode to the bytes that it was decoded from, whatever the order of its entries
+//!   and even if some are unknown or malformed.
+//! - Reading or writing an object does not pay for parsing attributes that the request does not use.
+//!
+//! Storage nodes enforce Object Lock, so they call [`ObjectMetadata::lock`]. Everything else is opaque to them.
+
+use super::checksum::ChecksumKind;
+use super::lock::{Lock, Retention, RetentionMode};
+use super::setting::{AccessList, TagSet};
+use crate::date::{read_iso, write_iso};
+use crate::hash::Hash;
+use crate::id::UploadId;
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// The tags, as [`TagSet::to_header`] writes them.
+const TAGS: &str = "x-amz-tagging";
+/// The text form of an [`AccessList`]. Absent if the object is private.
+const ACL: &str = "x-amz-acl";
+/// The lock is stored as the response headers that report it.
+const LOCK_PREFIX: &str = "x-amz-object-lock-";
+const LOCK_MODE: &str = "x-amz-object-lock-mode";
+const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
+const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
+/// An upload id.
+const COMPLETED_UPLOAD: &str = "hayloft-upload";
+
+// Release 0.2 returns unknown entries to clients unless their names are invalid in HTTP, so later names contain a colon.
+
+/// `ORIGIN DIGEST`.
+const IMPORT_MARK: &str = "hayloft:origin";
+/// `KEY_ID KEY_NAME`.
+const INITIATOR: &str = ":initiator";
+/// `ALGORITHM KIND HEX_DIGEST`.
+const OBJECT_CHECKSUM: &str = ":checksum";
+/// `ALGORITHM KIND`. It differs from [`OBJECT_CHECKSUM`] because a 0.2 gateway copies it to the object that it completes.
+const UPLOAD_CHECKSUM: &str = ":upload-checksum";
+
+fn is_reserved(name: &str) -> bool {
+    name == TAGS || name == ACL || [LOCK_PREFIX, "hayloft", ":"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The metadata of an object, or of the multipart upload that will become one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ObjectMetadata(Vec<(String, String)>);
+
+/// The access key that created a multipart upload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Initiator {
+    pub id: String,
+    pub name: String,
+}
+
+/// Marks a version that a migration imported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportMark {
+    /// Identifies the origin. It contains no space.
+    pub origin: String,
+    /// The [`ObjectMetadata::digest`] of the version in the origin. It lets a verification tell which side has changed since.
+    pub digest: String,
+}
+
+/// A checksum algorithm by its S3 name, and how it covers the parts. Used for algorithms that [`super::ChecksumAlgorithm`] lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChecksumMethod<'a> {
+    pub algorithm: &'a str,
+    pub kind: ChecksumKind,
+}
+
+impl<'a> ChecksumMethod<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        match text.split_once(' ')? {
+            (algorithm, "full") => Some(Self { algorithm, kind: ChecksumKind::FullObject }),
+            (algorithm, "composite") => Some(Self { algorithm, kind: ChecksumKind::Composite }),
+            _ => None,
+        }
+    }
+
+    fn format(self) -> String {
+        match self.kind {
+            ChecksumKind::FullObject => format!("{} full", self.algorithm),
+            ChecksumKind::Composite => format!("{} composite", self.algorithm),
+        }
+    }
+}
+
+impl ObjectMetadata {
+    pub const EMPTY: &Self = &Self(Vec::new());
+
+    /// Metadata with only content headers and user metadata (`x-amz-meta-*`). Names are in lower case.
+    pub fn from_headers(headers: Vec<(String, String)>) -> Self {
+        debug_assert!(!headers.iter().any(|(name, _)| is_reserved(name)), "a header has a reserved name");
+        Self(headers)
+    }
+
+    fn get(&self, wanted: &str) -> Option<&str> {
+        self.0.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
+    }
+
+    /// Removes an entry, and appends its new value if there is one.
+    fn set(&mut self, wanted: &str, value: Option<String>) {
+        self.0.retain(|(name, _)| name != wanted);
+        self.0.extend(value.map(|value| (wanted.to_owned(), value)));
+    }
+
+    /// The content headers and user metadata, in stored order.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .filter(|(name, _)| !is_reserved(name))
+    }
+
+    /// One of [`Self::headers`].
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|_| !is_reserved(name))
+    }
+
+    /// Replaces or removes one of [`Self::headers`].
+    pub fn set_header(&mut self, name: &str, value: Option<String>) {
+        debug_assert!(!is_reserved(name), "a header has a reserved name");
+        self.set(name, value);
+    }
+
+    /// What GetObject and HeadObject report: [`Self::headers`], the lock and the number of tags.
+    pub fn response_headers(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
+        self.0.iter().filter_map(|(name, value)| match name.as_str() {
+            TAGS => Some(("x-amz-tagging-count", value.split('&').count().to_string().into())),
+            name if !is_reserved(name) || name.starts_with(LOCK_PREFIX) => Some((name, value.into())),
+            _ => None,
+        })
+    }
+
+    /// The tags. Malformed ones count as none.
+    pub fn tags(&self) -> TagSet {
+        self.get(TAGS).and_then(|text| TagSet::from_header(text).ok()).unwrap_or_default()
+    }
+
+    pub fn set_tags(&mut self, tags: &TagSet) {
+        self.set(TAGS, tags.to_header());
+    }
+
+    /// The ACL. A malformed one counts as private.
+    pub fn acl(&self) -> AccessList {
+        self.get(ACL).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
+    pub fn set_acl(&mut self, acl: &AccessList) {
+        self.set(ACL, (*acl != AccessList::PRIVATE).then(|| acl.to_string()));
+    }
+
+    /// The retention and legal hold. A malformed value counts as the strictest one, so that damage never unlocks a version.
+    pub fn lock(&self) -> Lock {
+        let (mode, until) = (self.get(LOCK_MODE), self.get(LOCK_UNTIL));
+        let retention = mode.or(until).map(|_| Retention {
+            mode: match mode {
+                Some("GOVERNANCE") => RetentionMode::Governance,
+                _ => RetentionMode::Compliance,
+            },
+            until_ms: until.and_then(read_iso).unwrap_or(u64::MAX),
+        });
+        Lock { retention, legal_hold: self.get(LOCK_HOLD).map(|hold| hold != "OFF") }
+    }
+
+    pub fn set_lock(&mut self, lock: Lock) {
+        self.0.retain(|(name, _)| !name.starts_with(LOCK_PREFIX));
+        let mut add = |name: &str, value: String| self.0.push((name.to_owned(), value));
+        if let Some(Retention { mode, until_ms }) = lock.retention {
+            let mode = if mode == RetentionMode::Governance { "GOVERNANCE" } else { "COMPLIANCE" };
+            add(LOCK_MODE, mode.to_owned());
+            add(LOCK_UNTIL, write_iso(until_ms));
+        }
+        if let Some(hold) = lock.legal_hold {
+            add(LOCK_HOLD, if hold { "ON" } else { "OFF" }.to_owned());
+        }
+    }
+
+    /// Who created an upload. `None` if release 0.2 or the gateway itself did.
+    pub fn initiator(&self) -> Option<Initiator> {
+        let (id, name) = self.get(INITIATOR)?.split_once(' ')?;
+        Some(Initiator { id: id.to_owned(), name: name.to_owned() })
+    }
+
+    pub fn set_initiator(&mut self, initiator: Option<&Initiator>) {
+        self.set(INITIATOR, initiator.map(|Initiator { id, name }| format!("{id} {name}")));
+    }
+
+    /// The multipart upload that created this version. Recorded only in versioned buckets, where the version id cannot name it.
+    pub fn completed_upload(&self) -> Option<UploadId> {
+        self.get(COMPLETED_UPLOAD)?.parse().ok()
+    }
+
+    pub fn set_completed_upload(&mut self, upload: UploadId) {
+        self.set(COMPLETED_UPLOAD, Some(upload.to_string()));
+    }
+
+    pub fn import_mark(&self) -> Option<ImportMark> {
+        let (origin, digest) = self.get(IMPORT_MARK)?.split_once(' ')?;
+        Some(ImportMark { origin: origin.to_owned(), digest: digest.to_owned() })
+    }
+
+    pub fn set_import_mark(&mut self, ImportMark { origin, digest }: &ImportMark) {
+        self.set(IMPORT_MARK, Some(format!("{origin} {digest}")));
+    }
+
+    /// Removes the completed upload and the import mark. They describe how one version was written, so a copy must not inherit them.
+    pub fn clear_provenance(&mut self) {
+        self.0.retain(|(name, _)| name != COMPLETED_UPLOAD && name != IMPORT_MARK);
+    }
+
+    /// The object's checksum and its raw digest, if the row's checksum field cannot name the algorithm.
+    pub fn object_checksum(&self) -> Option<(ChecksumMethod<'_>, Vec<u8>)> {
+        let (method, digest) = self.get(OBJECT_CHECKSUM)?.rsplit_once(' ')?;
+        Some((ChecksumMethod::parse(method)?, hex::decode(digest).ok()?))
+    }
+
+    /// Also removes the checksum method that an object inherits from its upload.
+    pub fn set_object_checksum(&mut self, checksum: Option<(ChecksumMethod<'_>, &[u8])>) {
+        self.set_upload_checksum(None);
+        let text = checksum.map(|(method, digest)| format!("{} {}", method.format(), hex::encode(digest)));
+        self.set(OBJECT_CHECKSUM, text);
+    }
+
+    /// The upload's checksum method, if the row's checksum field cannot name the algorithm.
+    pub fn upload_checksum(&self) -> Option<ChecksumMethod<'_>> {
+        ChecksumMethod::parse(self.get(UPLOAD_CHECKSUM)?)
+    }
+
+    pub fn set_upload_checksum(&mut self, method: Option<ChecksumMethod<'_>>) {
+        self.set(UPLOAD_CHECKSUM, method.map(ChecksumMethod::format));
+    }
+
+    /// Whether both are equal apart from the order of their entries, which `==` does not ignore.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        let [ours, theirs] = [self, other].map(|metadata| {
+            let mut entries: Vec<_> = metadata.0.iter().collect();
+            entries.sort_unstable();
+            entries
+        });
+        ours == theirs
+    }
+
+    /// A short hash, in hex, that does not depend on the order of the entries.
+    pub fn digest(&self) -> String {
+        let mut lines: Vec<String> = self.0.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        lines.sort_unstable();
+        hex::encode(&Hash::of(lines.concat().as_bytes()).as_bytes()[..8])
+    }
+
+    /// All entries in their stored form, for display to an operator.
+    pub fn raw_entries(&self) -> &[(String, String)] {
+        &self.0
+    }
+}
+
+#[cfg(test)]
+mod tests;
