@@ -375,6 +375,22 @@ async fn objects_become_what_they_were() {
     assert!(get(&gateway, &bucket, "later").await.is_err());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_restore_counts_only_the_removals_that_it_made() {
+    let store = Arc::new(Replicas::new(3, 9));
+    let (gateway, bucket) = (gateway(&store), bucket(2));
+    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+    for n in 0..40 {
+        put(&gateway, &bucket, &n.to_string(), b"x").await.unwrap();
+    }
+    // Both restores list the same objects, and each object is removed by only one of them.
+    let request = Restore { at_ms: 0, exact: true, ..Restore::default() };
+    let restore = || gateway.objects.restore(&bucket, &request);
+    let (first, second) = tokio::try_join!(restore(), restore()).unwrap();
+    let markers = list(&gateway, &bucket, 100).await.iter().filter(|entry| entry.version.is_marker()).count();
+    assert_eq!((first.removed + second.removed, markers), (40, 40));
+}
+
 #[tokio::test]
 async fn a_snapshot_stays_what_it_was() {
     for seed in 1..7_u64 {

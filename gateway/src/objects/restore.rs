@@ -168,8 +168,9 @@ impl Objects {
             Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
                 let versioning = self.control.versioning_mode(bucket.id()).await?;
-                self.mark_deleted(bucket, &key, None, versioning, Some(version)).await?;
-                return Ok(Outcome::Removed);
+                let deleted = self.mark_deleted(bucket, &key, None, versioning, Some(version)).await?;
+                // No marker is written if the object was replaced or deleted after it was listed.
+                return Ok(if deleted.marker.is_some() { Outcome::Removed } else { Outcome::Unchanged });
             }
             Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),
             Change::PutBack(name) | Change::PutBackIfMetadataDiffers(name) => name,
