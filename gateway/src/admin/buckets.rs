@@ -9,7 +9,7 @@ use crate::limits::{CONTROL_TOLD, FAN_OUT};
 use crate::s3::xml::encode_setting;
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
-use hayloft_common::schema::setting::{Kind, Origin, Refusal, SETTINGS, Setting as _, Versioning};
+use hayloft_common::schema::setting::{Kind, Refusal, SETTINGS, Setting as _, Versioning};
 use hayloft_common::schema::{self, BucketRow, KeyId, Permissions};
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
@@ -121,7 +121,7 @@ impl Admin {
     async fn shown_bucket(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
         let domain::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
         let settings = self.gateway.control.read_settings(id).await?;
-        let has_origin = matches!(settings.get(), Ok(Some(Origin { is_left: false, .. })));
+        let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
         let shown = |kind: &Kind| {
             let json = settings.row.document(kind.number)?;
             let damaged = |e| DomainError::Damaged { detail: format!("the setting `{}`: {e}", kind.name) };

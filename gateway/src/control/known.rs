@@ -22,11 +22,13 @@ pub struct Settings {
     rules: OnceLock<Result<Arc<Rules>, String>>,
     /// Every write asks for it.
     versioning: OnceLock<VersioningMode>,
+    /// Most requests ask for it during a migration.
+    origin: OnceLock<Result<Option<Origin>, DomainError>>,
 }
 
 impl From<SettingsRow> for Settings {
     fn from(row: SettingsRow) -> Self {
-        Self { row, rules: OnceLock::new(), versioning: OnceLock::new() }
+        Self { row, rules: OnceLock::new(), versioning: OnceLock::new(), origin: OnceLock::new() }
     }
 }
 
@@ -34,6 +36,12 @@ impl Settings {
     pub fn rules(&self) -> Result<Arc<Rules>, DomainError> {
         let rules = self.rules.get_or_init(|| Rules::of(&self.row).map(Arc::new));
         rules.clone().map_err(|detail| DomainError::Damaged { detail })
+    }
+
+    /// The bucket's origin, unless it has been removed. The setting of a removed origin remains until its cleanup is done.
+    pub fn active_origin(&self) -> Result<Option<&Origin>, DomainError> {
+        let origin = self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_left)));
+        origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 
     pub fn versioning_mode(&self) -> Result<VersioningMode, DomainError> {
