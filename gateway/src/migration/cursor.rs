@@ -6,21 +6,22 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Cursor<P> {
+pub(super) struct Cursor<S> {
     /// The whole run covers the keys after this one.
     pub(super) from: String,
-    pub(super) phase: P,
+    #[serde(rename = "phase")]
+    pub(super) state: S,
 }
 
-impl<P: Default + Serialize + DeserializeOwned> Cursor<P> {
+impl<S: Default + Serialize + DeserializeOwned> Cursor<S> {
     /// Callers may also pass an object key, to begin after it.
     pub(super) fn read(after: Option<String>) -> Self {
         let after = after.unwrap_or_default();
-        serde_json::from_str(&after).unwrap_or_else(|_| Self { from: after, phase: P::default() })
+        serde_json::from_str(&after).unwrap_or_else(|_| Self { from: after, state: S::default() })
     }
 
-    pub(super) fn write(from: String, phase: Option<P>) -> Result<Option<String>, DomainError> {
-        let text = phase.map(|phase| serde_json::to_string(&Self { from, phase }));
+    pub(super) fn write(from: String, state: Option<S>) -> Result<Option<String>, DomainError> {
+        let text = state.map(|state| serde_json::to_string(&Self { from, state }));
         text.transpose().map_err(|e| DomainError::Internal(e.to_string()))
     }
 }

@@ -123,7 +123,7 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn page(&self, cursor: Cursor<State>) -> Result<ExportedObjects, DomainError> {
-        let Cursor { from, phase: State { phase, mut failures } } = cursor;
+        let Cursor { from, state: State { phase, mut failures } } = cursor;
         let mut done = ExportedObjects::default();
         let next = match phase {
             Phase::Upload { after } => {
@@ -163,7 +163,7 @@ impl Export<'_> {
         let mut here = if origin.is_some_and(|origin| !origin.is_filled) {
             self.gateway.overlay.list(self.bucket, list).await?
         } else {
-            self.gateway.objects.list_nonempty(self.bucket, list).await?
+            self.gateway.objects.list(self.bucket, list).await?
         };
         let mut bytes = 0;
         let last = here.items().position(|entry| {

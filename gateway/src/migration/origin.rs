@@ -108,8 +108,7 @@ pub(super) async fn stored(gateway: &Gateway, bucket: BucketId) -> Result<Option
 
 pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin, MigrationError> {
     let settings = gateway.control.read_settings(bucket).await?;
-    let origin =
-        settings.get::<Origin>()?.filter(|origin| !origin.is_left).ok_or(MigrationError::NoOrigin)?;
+    let origin = settings.active_origin()?.cloned().ok_or(MigrationError::NoOrigin)?;
     let (gateways, findings) = (progress::of_gateways(&settings.row), progress::findings(&settings.row));
     let mut failures: Vec<String> = gateways.values().flat_map(|done| done.failures.clone()).collect();
     // A gateway that is gone leaves its last failures behind.
@@ -129,8 +128,7 @@ pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin,
 /// Detaches the origin, and returns its last status. Unless `force` is set, a verification must pass first.
 pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<BucketOrigin, MigrationError> {
     let settings = gateway.control.read_settings(bucket.id()).await?;
-    let origin =
-        settings.get::<Origin>()?.filter(|origin| !origin.is_left).ok_or(MigrationError::NoOrigin)?;
+    let origin = settings.active_origin()?.cloned().ok_or(MigrationError::NoOrigin)?;
     let verified_ms = progress::findings(&settings.row).verified_ms;
     if !force {
         let is_recent = verified_ms

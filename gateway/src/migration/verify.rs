@@ -28,26 +28,17 @@ use std::collections::BTreeSet;
 const PAGE: usize = 250;
 
 /// `shared` counts the keys that have an object on both sides: all other local objects are here only.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 enum Phase {
-    #[default]
-    Probe,
-    Objects {
-        token: Option<String>,
-        shared: u64,
-    },
-    Local {
-        after: Option<String>,
-        shared: u64,
-    },
-    Versions {
-        cursor: Option<HistoryCursor>,
-    },
+    Objects { token: Option<String>, shared: u64 },
+    Local { after: Option<String>, shared: u64 },
+    Versions { cursor: Option<HistoryCursor> },
 }
 
 #[derive(Default, Serialize, Deserialize)]
 struct State {
-    phase: Phase,
+    /// `None` before the first page.
+    phase: Option<Phase>,
     has_failed: bool,
     warnings: BTreeSet<String>,
 }
@@ -61,20 +52,20 @@ pub async fn step(
 ) -> Result<Comparison, MigrationError> {
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let origin = gateway.overlay.origin_in(&settings)?.ok_or(MigrationError::NoOrigin)?;
-    let Cursor { from, phase: State { phase, has_failed, warnings } } = Cursor::read(after);
+    let Cursor { from, state: State { phase, has_failed, warnings } } = Cursor::read(after);
     let is_whole = from.is_empty();
     let mut recorded = progress::findings(&settings.row);
     let depth = if recorded.contents_differed { Depth::Contents } else { depth };
-    let (mut phase, now_ms) = (phase, gateway.overlay.env.wall_millis());
+    let now_ms = gateway.overlay.env.wall_millis();
     let comparer = Comparer { gateway, bucket, origin: &origin, depth, now_ms, warnings: warnings.into() };
-    if matches!(phase, Phase::Probe) {
+    if phase.is_none() {
         let warnings = probe::warnings(gateway, bucket, &*origin.remote).await?;
         comparer.warnings.lock().extend(warnings.clone());
         // A verification that is cut short by an error must not leave an earlier pass in force.
         recorded = Findings { warnings, verified_ms: None, ..recorded };
         progress::write(gateway, bucket.id(), FINDINGS, &recorded).await?;
-        phase = Phase::Objects { token: None, shared: 0 };
     }
+    let phase = phase.unwrap_or(Phase::Objects { token: None, shared: 0 });
     let page =
         Page { comparer, from: &from, is_versioned: settings.versioning_mode()? == VersioningMode::Enabled };
     let mut found = Comparison::default();
@@ -93,7 +84,7 @@ pub async fn step(
         };
         progress::write(gateway, bucket.id(), FINDINGS, &findings).await?;
     }
-    found.next = Cursor::write(from, next.map(|phase| State { phase, has_failed, warnings }))?;
+    found.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
     Ok(found)
 }
 
@@ -149,7 +140,6 @@ impl Page<'_> {
     async fn run(&self, phase: Phase, found: &mut Comparison) -> Result<Option<Phase>, DomainError> {
         let Comparer { gateway, bucket, origin, .. } = &self.comparer;
         Ok(match phase {
-            Phase::Probe => Some(Phase::Objects { token: None, shared: 0 }),
             Phase::Objects { token, shared } => {
                 let page = origin.remote.page("", &start(token, self.from), PAGE).await?;
                 let shared = shared.saturating_add(self.objects(page.items().collect(), found).await?);
@@ -161,7 +151,7 @@ impl Page<'_> {
             Phase::Local { after, shared } => {
                 let start = start(None, after.as_deref().unwrap_or(self.from));
                 let list = ListRequest { start: start.clone(), max: MAX_LIST_PAGE, ..ListRequest::default() };
-                let page = gateway.objects.list_nonempty(bucket, list).await?;
+                let page = gateway.objects.list(bucket, list).await?;
                 let count = page.entries.len() as u64;
                 found.only_here = count.saturating_sub(shared);
                 self.vanished(&start, page.items().map(|entry| entry.key.clone()).collect(), found).await?;

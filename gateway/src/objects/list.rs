@@ -229,22 +229,8 @@ pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
 }
 
 impl Objects {
-    /// As [`Objects::list`], but skips the empty pages that a run of tombstones causes, so the last name can serve as a cursor.
-    pub async fn list_nonempty(
-        &self,
-        bucket: &Bucket,
-        mut list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
-        loop {
-            let page = self.list(bucket, list.clone()).await?;
-            match page.next {
-                Some(token) if page.entries.is_empty() => list.start = ListStart::Token(token),
-                _ => return Ok(page),
-            }
-        }
-    }
-
-    /// Lists one page of objects, in the byte order of their keys.
+    /// Lists one page of objects, in the byte order of their keys. A truncated page is never empty, so its last name can serve as a
+    /// cursor.
     pub async fn list(
         &self,
         bucket: &Bucket,

@@ -226,10 +226,9 @@ impl Objects {
         &self,
         bucket: &Bucket,
         key: &str,
-    ) -> Result<Option<VersionName>, DomainError> {
+    ) -> Result<Option<ObjectVersion>, DomainError> {
         let newest = self.newest_kept(bucket, key, |_| true).await?;
-        let marker = newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker());
-        Ok(marker.map(|version| VersionName::of(version.id)))
+        Ok(newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).cloned())
     }
 
     /// Changes the metadata of a version, or of the current object if `name` is `None`, unless `change` fails.

@@ -87,7 +87,7 @@ impl Overlay {
                 ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
             let behind = behind(&after, &list.prefix, list.delimiter.as_deref());
             let (here, (there, more_there)) = tokio::try_join!(
-                self.objects.list_nonempty(bucket, ours),
+                self.objects.list(bucket, ours),
                 origin.list(&list.prefix, list.delimiter.as_deref(), &behind, max)
             )?;
             let more_here = here.next.is_some();

@@ -28,7 +28,6 @@ use crate::limits::BACKGROUND_FETCHES;
 use crate::objects::Objects;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::ObjectRow;
 use hayloft_common::schema::setting::{self, Setting as _};
 use in_flight::InFlight;
 use remote::{Connector, RemoteBucket, unexpected};
@@ -117,14 +116,14 @@ impl Overlay {
     }
 
     pub(crate) fn origin_in(&self, settings: &Settings) -> Result<Option<Origin>, DomainError> {
-        let Some(setting) = settings.get::<setting::Origin>()?.filter(|origin| !origin.is_left) else {
+        let Some(setting) = settings.active_origin()? else {
             return Ok(None);
         };
         let document = settings.row.documents.get(&setting::Origin::NUMBER);
         Ok(Some(Origin {
-            remote: self.connect(&setting)?,
+            remote: self.connect(setting)?,
             is_filled: setting.is_filled,
-            id: id_of(&setting),
+            id: id_of(setting),
             since: document.map_or(0, |document| document.stamp.micros),
         }))
     }
@@ -138,8 +137,7 @@ impl Overlay {
 
     /// When the key was last deleted here, in milliseconds, as far as that is recorded.
     pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> Result<Option<u64>, DomainError> {
-        let newest = self.objects.newest_kept(bucket, key, |_| true).await?;
-        let marker = newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker());
+        let marker = self.objects.latest_marker(bucket, key).await?;
         Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
     }
 
@@ -163,8 +161,8 @@ impl Overlay {
     /// Whether an export may delete a key from another store: no object is stored here under it. While the bucket has an origin, the
     /// object may just not have arrived, so a recorded deletion is required too. Nothing is taken from a cache.
     pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> Result<bool, DomainError> {
-        let origin = self.control.read_settings(bucket.id()).await?.get::<setting::Origin>()?;
-        if origin.is_some_and(|origin| !origin.is_left) && !self.has_deletion(bucket, key).await? {
+        let settings = self.control.read_settings(bucket.id()).await?;
+        if settings.active_origin()?.is_some() && !self.has_deletion(bucket, key).await? {
             return Ok(false);
         }
         // Read last, because a new object hides any marker.

@@ -2,8 +2,7 @@
 
 use super::error::{S3Error, S3Result};
 use super::headers::{TAGS, text_of};
-use super::xml;
-use hayloft_common::schema::setting::{Tag, TagSet};
+use hayloft_common::schema::setting::TagSet;
 use http::HeaderMap;
 
 /// Parses the header, without validating the tags.
@@ -22,20 +21,10 @@ pub(super) fn of_request(headers: &HeaderMap) -> S3Result<TagSet> {
     text_of(headers, TAGS)?.map_or_else(|| Ok(TagSet::default()), read)
 }
 
-/// The tags in the body of CreateBucket. A body that can't be parsed has none: the operation refuses it.
-pub(super) fn of_new_bucket(body: &[u8]) -> TagSet {
-    let root = xml::parse(body).ok();
-    let lists = root.iter().flat_map(|root| &root.children).filter(|child| child.name == "Tags");
-    let tag = |tag: &xml::Element| {
-        let text = |name| tag.child_text(name).unwrap_or_default().to_owned();
-        Tag { key: text("Key"), value: text("Value") }
-    };
-    TagSet { tags: lists.flat_map(|list| &list.children).map(tag).collect() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::schema::setting::Tag;
 
     #[test]
     fn tags_are_written_as_they_were_read() {

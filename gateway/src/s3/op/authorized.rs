@@ -40,8 +40,8 @@ pub(in crate::s3) struct Context {
     /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries have their own.
     permit: Option<Arc<Permit>>,
     document: Document,
-    /// The body of CreateBucket.
-    body: Vec<u8>,
+    /// Why the body of CreateBucket is invalid. It is reported only to callers who pass authorization.
+    body_error: Option<S3Error>,
     batch: Option<Batch>,
     /// Memory for a body that is read whole, and for what is parsed from it.
     room: Room,
@@ -61,7 +61,6 @@ impl Context {
         request: S3Request,
     ) -> S3Result<Self> {
         let room = Room::new(request.requester.is_anonymous());
-        let (document, body) = (Document::None, Vec::new());
         let mut cx = Self {
             gateway,
             config,
@@ -69,8 +68,8 @@ impl Context {
             standing: None,
             snapshot: None,
             permit: None,
-            document,
-            body,
+            document: Document::None,
+            body_error: None,
             batch: None,
             room,
         };
@@ -140,8 +139,10 @@ impl Context {
     async fn authorize_without_bucket(&mut self) -> S3Result<()> {
         self.request.key()?;
         if self.request.operation.level == Level::Bucket {
-            self.body = self.read_xml(MAX_BODY, false).await?;
-            self.document = Document::Tags(tags::of_new_bucket(&self.body));
+            match xml::parse_create_bucket(&self.read_xml(MAX_BODY, false).await?) {
+                Ok(tags) => self.document = Document::Tags(tags),
+                Err(error) => self.body_error = Some(error),
+            }
         }
         let wanted = self.access_request(&self.document)?;
         authorize::authorize_without_bucket(&wanted).map_err(|error| self.refusal(error))
@@ -234,9 +235,13 @@ impl Context {
         &self.document
     }
 
-    /// The body of CreateBucket.
-    pub(super) fn bucket_configuration(&self) -> &[u8] {
-        &self.body
+    /// The tags in the body of CreateBucket. Fails if that body is invalid.
+    pub(super) fn new_bucket_tags(&self) -> S3Result<TagSet> {
+        match (&self.body_error, &self.document) {
+            (Some(error), _) => Err(error.clone()),
+            (None, Document::Tags(tags)) => Ok(tags.clone()),
+            (None, _) => Ok(TagSet::default()),
+        }
     }
 
     /// The entries of DeleteObjects.

@@ -55,8 +55,7 @@ pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
 }
 
 pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
-    let (settings, has_lock) =
-        (initial_settings(&cx, cx.bucket_configuration()).await?, lock::is_wanted(&cx)?);
+    let (settings, has_lock) = (initial_settings(&cx).await?, lock::is_wanted(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
     if !settings.is_empty() {
         control.require(Capability::BucketSettings)?;
@@ -83,12 +82,12 @@ pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
 }
 
 /// The settings that CreateBucket asks for, validated and in their stored form, so that a refusal leaves no bucket behind.
-async fn initial_settings(cx: &Context, body: &[u8]) -> S3Result<Vec<(u16, Vec<u8>)>> {
+async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
     fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
         Ok((S::NUMBER, encode(setting).map_err(setting::refused)?))
     }
 
-    let (tags, canned) = (xml::parse_create_bucket(body)?, acl::of_new_bucket(cx).await?);
+    let (tags, canned) = (cx.new_bucket_tags()?, acl::of_new_bucket(cx).await?);
     let mut settings = Vec::new();
     if let Some(name) = cx.request.header(OWNERSHIP)? {
         let invalid = || S3Error::argument(OWNERSHIP, name, format!("Invalid {OWNERSHIP} header: {name}"));

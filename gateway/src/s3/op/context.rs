@@ -80,7 +80,7 @@ impl Context {
             Ok(None) => error.into(),
             Ok(Some(marker)) => S3Error::from(error)
                 .with_header(DELETE_MARKER, "true")
-                .with_header(VERSION_ID, marker.to_string()),
+                .with_header(VERSION_ID, VersionName::of(marker.id).to_string()),
             Err(error) => error.into(),
         }
     }
