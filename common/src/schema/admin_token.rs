@@ -1,4 +1,4 @@
-//! Tokens of the admin interface: who may call which of its endpoints. Format 1. Only a hash of the secret is kept.
+//! Admin API tokens and the endpoints that each may call. Format 1. Only a hash of the secret is stored.
 
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
@@ -25,7 +25,7 @@ pub struct AdminTokenRow {
 }
 
 impl AdminTokenRow {
-    /// Whether it is good for this endpoint.
+    /// Whether its scope includes this endpoint.
     pub fn covers(&self, endpoint: &str) -> bool {
         self.scope.value.iter().any(|name| name == "*" || name == endpoint)
     }

@@ -1,7 +1,7 @@
-//! References to blocks: which version needs which block. Format 1.
+//! Block references: which version uses which block. Format 1.
 //!
-//! Placed by the block's hash, so on the nodes that hold the block. A reference is present, then deleted
-//! for good (two-phase): a version id never needs a block again once it is gone.
+//! A reference is placed by the block's hash, so it is on the nodes that hold the block. Its deletion is permanent (a two-phase set),
+//! because a deleted version id is never used again.
 
 use super::{ObjectRow, PartRow, Row, RowError, Slot, TableId, index_partition_key, rule};
 use crate::codec::Format;
@@ -18,7 +18,7 @@ pub struct BlockRefRow {
     /// When the reference was made, in milliseconds by the writer's wall clock: uncommitted versions are
     /// looked for by age.
     pub created_ms: u64,
-    /// Whom to ask whether the version is still wanted.
+    /// Identifies the row that decides whether the version is still live.
     pub owner: BlockOwner,
     pub deleted: bool,
 }

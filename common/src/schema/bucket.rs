@@ -1,6 +1,6 @@
-//! Buckets and their global names. Format 1.
+//! Buckets and their global aliases. Format 1.
 //!
-//! The alias row is the truth about what a name means; the bucket row repeats its names for display.
+//! The alias row decides which bucket a name refers to. The bucket row repeats its aliases for display.
 
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
@@ -23,15 +23,15 @@ pub struct BucketRow {
     pub created_ms: u64,
     /// Fixed at creation; a power of two.
     pub index_shards: u16,
-    /// Deletion is for good: a name created again is another bucket.
+    /// Deletion is permanent: a bucket created under the same name has a new id.
     pub deleted: bool,
     /// Global names, true while the name is the bucket's.
     pub aliases: LwwMap<String, bool>,
-    /// Whether what one read has shown, every later one shows too (`common/docs/design.md`, "Monotonic reads"). Later
-    /// than the other fields of format 1: off in rows written before.
+    /// Whether a read never returns older data than an earlier one (`common/docs/design.md`, "Monotonic reads").
+    /// Off in rows that predate the field.
     #[serde(default)]
     pub monotonic_reads: Lww<bool>,
-    /// Later still: none in rows written before.
+    /// No quotas in rows that predate the field.
     #[serde(default)]
     pub quotas: Lww<Quotas>,
 }
@@ -84,7 +84,7 @@ impl Row for BucketRow {
     }
 }
 
-/// What a global bucket name means.
+/// Maps a global alias to a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AliasRow {
     pub name: String,

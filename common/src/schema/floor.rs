@@ -1,10 +1,9 @@
-//! How new the tombstones were that have been removed for good. Format 1.
+//! The highest stamp among the garbage-collected tombstones of a partition key. Format 1.
 //!
-//! A tombstone keeps older writes of its row out. Once it is removed on some replicas (they never do it in the same
-//! moment), a plain write with an older stamp could be acknowledged by those and then lose to the tombstone that is left
-//! on another. So a replica that removes tombstones remembers the newest of their stamps for each partition key, and
-//! calls a write of a row that it does not have `Outdated` if its stamp is not above that. The floor is a row like any
-//! other, so that nodes which get the partition later know it too.
+//! A tombstone makes replicas reject older writes of its row. Replicas collect it at different times, so those that have collected it
+//! could acknowledge an older write, which would then lose to the tombstone on another replica. To prevent that, a replica records the
+//! highest stamp that it has collected, the *floor*. It answers `Outdated` to a write of an absent row whose stamp is not above the floor.
+//! The floor is replicated like any other row, so nodes that receive the partition later enforce it too.
 
 use super::{Row, RowError, TableId, rule};
 use crate::codec::Format;

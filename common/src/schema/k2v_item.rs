@@ -1,7 +1,7 @@
-//! K2V items: one row a key, a dotted version vector set. Format 1.
+//! K2V items: one row per key, holding a dotted version vector set. Format 1.
 //!
-//! A row whose values are all deletions is a tombstone, and is collected like others. No floor is needed for that: a writer
-//! never makes a dot at or below one that it made before (`common/docs/k2v-causality.md`).
+//! A row whose values are all deletions is a tombstone, and is garbage collected like any other. It needs no floor, because a writer's
+//! dots only increase (`common/docs/k2v-causality.md`).
 
 use super::{Row, RowError, TableId, rule};
 use crate::codec::Format;

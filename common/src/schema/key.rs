@@ -1,6 +1,6 @@
-//! Access keys: who may do what. Format 1.
+//! Access keys and their permissions. Format 1.
 //!
-//! Rights stand in the key's row alone, so that a request is authorised from one cached row.
+//! Permissions are stored only in the key's row, so that one cached row is enough to authorize a request.
 
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
@@ -21,7 +21,7 @@ impl KeyId {
         Self(format!("HK{}", hex::encode(env.random_bytes::<12>())))
     }
 
-    /// Whether a key can have this id, or this secret: nobody need be asked for others.
+    /// Whether the text is a well-formed key id or secret. Anything else can be refused without a lookup.
     pub fn is_possible(text: &str) -> bool {
         (3..=128).contains(&text.len())
             && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"_-+/=.".contains(&c))
@@ -64,7 +64,7 @@ pub struct KeyRow {
     pub expires_ms: Lww<Option<u64>>,
     pub create_bucket: Lww<bool>,
     pub buckets: LwwMap<BucketId, Permissions>,
-    /// Names that only this key sees.
+    /// Bucket aliases that only this key sees.
     pub local_aliases: LwwMap<String, Option<BucketId>>,
 }
 
@@ -90,7 +90,7 @@ impl Row for KeyRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        // Fixed at creation; the rules only keep the merge a merge for any input.
+        // These fields never change. Taking the maximum keeps the merge commutative for any input.
         if other.secret > self.secret {
             self.secret.clone_from(&other.secret);
         }

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum RetentionMode {
-    /// Who has the right to may end it before its time.
+    /// Can be shortened or removed with `s3:BypassGovernanceRetention`.
     Governance,
-    /// Nobody may.
+    /// Cannot be shortened or removed by anyone.
     Compliance,
 }
 
@@ -19,16 +19,16 @@ pub struct Retention {
     pub until_ms: u64,
 }
 
-/// Everything that keeps a version.
+/// A version's retention and legal hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lock {
     pub retention: Option<Retention>,
-    /// `None`: nobody has ever said.
+    /// `None` if a hold was never set.
     pub legal_hold: Option<bool>,
 }
 
 impl Lock {
-    /// Why the version can't be deleted now, if it can't. `bypass`: the caller may end a governance, and asks for it.
+    /// Why the version cannot be deleted now, or `None` if it can. `bypass` overrides a governance retention.
     pub fn protection(&self, now_ms: u64, bypass: bool) -> Option<String> {
         if self.legal_hold == Some(true) {
             return Some("it is under a legal hold".to_owned());
@@ -38,8 +38,8 @@ impl Lock {
         (!is_ended).then(|| format!("it is retained until {}", write_iso(retention.until_ms)))
     }
 
-    /// Whether `next` may take the place of the retention: a longer one of the same mode always, any other only where the version
-    /// could be deleted too.
+    /// Whether the retention may be replaced by `next`. Extending it in the same mode is always allowed; any other change only if it
+    /// has expired or is bypassed.
     pub fn allows_retention(&self, next: Option<Retention>, now_ms: u64, bypass: bool) -> bool {
         let Some(have) = self.retention else { return true };
         let is_longer = next.is_some_and(|next| next.mode == have.mode && next.until_ms >= have.until_ms);
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_delete_what() {
+    fn a_lock_protects_until_it_expires_or_is_bypassed() {
         for (lock, now_ms, bypass, is_kept) in [
             (lock(Governance, 10), 9, false, true),
             (lock(Governance, 10), 9, true, false),

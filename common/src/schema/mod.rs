@@ -1,8 +1,8 @@
-//! The rows of every replicated table: fields, keys, merge and stored form, one row kind per file.
+//! The rows of the replicated tables, one kind per file: fields, keys, merge and stored form.
 //!
-//! A row is placed by the hash of its partition key and ordered by its sort key within it. Its merge is a
-//! CRDT's. Reactions to a change (counters, queues) belong to the storage node, not here.
-//! To add a row kind: a file here, a number in [`TableId`] that is never reused, law tests, golden bytes.
+//! A row is placed by the hash of its partition key, and ordered by its sort key within that partition. Every merge is a CRDT merge.
+//! Side effects of a change, such as counters and queues, belong to the storage node.
+//! To add a row kind, add a file here, a number in [`TableId`] that is never reused, merge-law tests and golden bytes.
 
 mod admin_token;
 mod block_ref;
@@ -97,7 +97,7 @@ impl TableId {
         }
     }
 
-    /// What storage nodes need to know the table. Older ones can't read a message that names it.
+    /// The capability that storage nodes need for this table. Older nodes cannot decode a message that names it.
     pub fn capability(self) -> Option<Capability> {
         match self {
             Self::Settings => Some(Capability::BucketSettings),
@@ -120,11 +120,11 @@ impl TryFrom<u8> for TableId {
         Self::ALL
             .into_iter()
             .find(|t| *t as u8 == number)
-            .ok_or_else(|| format!("no table has number {number}"))
+            .ok_or_else(|| format!("unknown table number {number}"))
     }
 }
 
-/// A row that a peer sent breaks a rule of its kind.
+/// A row from a peer is undecodable or invalid.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RowError {
     #[error(transparent)]
@@ -137,7 +137,7 @@ pub enum RowError {
 pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
     const TABLE: TableId;
 
-    /// Largest encoded row that is taken, in bytes.
+    /// The largest encoded row that is accepted, in bytes.
     const MAX_SIZE: usize = crate::limits::MAX_ROW_SIZE;
 
     /// Decides which nodes hold the row.
@@ -146,42 +146,41 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
     /// The row's place among the rows of its partition key, ordered by bytes.
     fn sort_key(&self) -> Vec<u8>;
 
-    /// Takes in what `other`, a row with the same keys, knows. Associative, commutative, idempotent.
+    /// Merges `other`, a row with the same keys. Associative, commutative and idempotent.
     fn merge(&mut self, other: &Self);
 
-    /// The stamp that a plain write must exceed, for rows that are one register: else `Outdated`
-    /// (`common/docs/design.md`, "Consistency").
-    /// `None` for rows whose merge keeps what both sides know.
+    /// For a last-writer-wins row, the stamp that a plain write must exceed to avoid `Outdated` (`common/docs/design.md`,
+    /// "Consistency"). `None` for rows whose merge combines both sides.
     fn stamp(&self) -> Option<Stamp>;
 
     /// False for a tombstone.
     fn is_live(&self) -> bool;
 
-    /// Takes out the part that listings never read, to be stored apart. Default: nothing.
+    /// Removes and returns the part that listings never read, which is stored separately.
     fn detach(&mut self) -> Option<Vec<u8>> {
         None
     }
 
-    /// Puts back what [`Row::detach`] took out.
+    /// Restores what [`Row::detach`] removed.
     fn attach(&mut self, _detail: &[u8]) -> Result<(), CodecError> {
         Ok(())
     }
 
-    /// Whether a client's write is refused that would leave the row like this: it has to be tidied up first.
+    /// Whether the row has reached its size limit. A client write that would leave it so is refused.
     fn is_full(&self) -> bool {
         false
     }
 
-    /// Refuses what no honest peer writes: keys too long, stamps beyond reason.
+    /// Rejects rows that no correct peer writes, such as overlong keys or stamps far in the future.
     fn validate(&self) -> Result<(), RowError>;
 }
 
-/// Where the rows of a partition key lie: layouts place this hash.
+/// The hash by which the layout places the rows of a partition key.
 pub fn place_of(partition_key: &[u8]) -> Hash {
     Hash::of(partition_key)
 }
 
-/// Where a block lies: with its references, whose partition key is the block's hash. (So not at the hash itself.)
+/// The hash by which the layout places a block. It is that of the block's references, not the block's own hash.
 pub fn place_of_block(block: &Hash) -> Hash {
     place_of(block.as_bytes())
 }

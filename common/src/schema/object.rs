@@ -1,7 +1,7 @@
-//! Objects: one row per key and version slot, and the block lists too long for it.
+//! Objects: one row per key and version slot, and manifest rows for block lists that are too long for it.
 //!
-//! Format 1. The object is a last-writer-wins register; kept versions ([`super::version`]) have rows of their own behind it.
-//! The detail (headers, inline data, block list) is stored apart, so that a listing reads short rows.
+//! Format 1. The current object is a last-writer-wins register. Retained versions ([`super::version`]) have their own rows after it.
+//! The detail (metadata, inline data, block list) is stored separately, so that listings read short rows.
 
 use super::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use super::metadata::ObjectMetadata;
@@ -76,7 +76,7 @@ pub struct ObjectDetail {
 /// Where the bytes are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectData {
-    /// Here.
+    /// In the row itself.
     Inline(#[serde(with = "serde_bytes")] Vec<u8>),
     /// In these blocks, in order; at most [`limits::MAX_ROW_BLOCKS`].
     Blocks(Vec<BlockEntry>),
@@ -119,7 +119,7 @@ impl ObjectRow {
         }
     }
 
-    /// A row of the version that is the object of its key, for all who name no version.
+    /// The row of a key's current object, which requests without a version id read.
     pub fn current(bucket: BucketId, shard: u16, key: String, stamp: Stamp, state: ObjectState) -> Self {
         Self { bucket, shard, key, slot: Slot::Null, stamp, state }
     }

@@ -1,7 +1,7 @@
 //! Parts of multipart uploads. Format 1.
 //!
-//! A part may be uploaded again: the row is a last-writer-wins register. Parts of a closed upload mean
-//! nothing any more; completing copies the block lists of the chosen ones into the object.
+//! A part may be uploaded again, so its row is a last-writer-wins register. Completing an upload copies the block lists of the chosen
+//! parts into the object; after that, or after an abort, the part rows are garbage.
 
 use super::checksum::Checksum;
 use super::object::{BlockEntry, index_partition_key};

@@ -1,7 +1,7 @@
-//! Multipart uploads that are under way. Format 1.
+//! Multipart uploads in progress. Format 1.
 //!
-//! An upload is open, then closed for good (completed or aborted): closing wins over everything, so a
-//! late replica can't reopen it. The object it completes to has a version id that begins as the upload's id does.
+//! An upload is open until it is completed or aborted. The closed state wins every merge, so a lagging replica cannot reopen it.
+//! Without versioning, the version id of the completed object shares its prefix with the upload id.
 
 use super::checksum::{ChecksumAlgorithm, ChecksumKind};
 use super::metadata::ObjectMetadata;
@@ -22,8 +22,8 @@ pub struct UploadRow {
     /// When it was begun, in milliseconds by the writer's wall clock.
     pub created_ms: u64,
     pub state: UploadState,
-    /// The stamp of the object's row that went with the closing, in one transaction: a complete that got no answer may
-    /// have left both on few nodes. `None`: open, or aborted. Later than the other fields of format 1.
+    /// The stamp of the object row that was written in the same transaction as the closing. A completion that got no response may
+    /// have left both on too few nodes. `None` if the upload is open or aborted, or the row predates the field.
     #[serde(default)]
     pub completed: Option<Stamp>,
 }
@@ -63,7 +63,7 @@ impl Row for UploadRow {
             self.state = UploadState::Closed;
         }
         self.completed = self.completed.max(other.completed);
-        // Written once by one gateway; the rule only keeps the merge a merge for any input.
+        // These fields never change. Taking the maximum keeps the merge commutative for any input.
         self.created_ms = self.created_ms.max(other.created_ms);
         if let (
             UploadState::Open { metadata: ours, checksum: our_sum },

@@ -1,27 +1,26 @@
-//! Versions of an object, and where each has its row.
+//! Object versions: their ids, and the rows that store them.
 //!
-//! The row in [`Slot::Null`] is the object, for all who name no version. Where a bucket keeps versions, each has a row of its
-//! own as well, behind that one and newest first: a copy that is made by every node which stores the object's row, in the same
-//! transaction. So nothing has to be moved when the object is replaced, and readers of the newest version read what they always
-//! read.
+//! The row in [`Slot::Null`] holds the current object, which requests without a version id read. In a versioned bucket each version also
+//! has its own row, sorted after that one and newest first; such a version is called *kept*. Every node that stores the current row derives
+//! the version's row from it in the same transaction. Replacing an object therefore moves nothing, and versioning adds no work to a read
+//! of the current object.
 //!
-//! A version's id says whether it is kept, and where. References to blocks name just the id, so whoever asks whether one is still
-//! wanted finds the row that decides. The id of a kept version begins with the place of its write among all others: the order of the
-//! ids, and of the rows, is that of the writes.
+//! A version id encodes whether the version is kept, and in which slot. Block references hold only the id, and that is enough to find the
+//! row that decides whether a reference is live. The id of a kept version contains the stamp of its write, so ids sort in write order.
 
 use super::{ObjectRow, ObjectVersion, Slot};
 use crate::id::VersionId;
 use crate::stamp::Stamp;
 
-/// What the ids of kept versions begin with. Others are random: one in four billion begins so too, which does no harm, as long
-/// as a kept version is not told by its id alone ([`ObjectRow::is_kept_apart`]).
+/// The prefix of the ids of kept versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
+/// as the id alone is not taken as proof that a version is kept ([`ObjectRow::is_kept_apart`]).
 const KEPT: [u8; 4] = [0xff, b'v', b'e', b'r'];
-/// The same for the version `null` while another one is the object.
+/// The prefix for the `null` version while it is noncurrent.
 const KEPT_NULL: [u8; 4] = [0xff, b'n', b'u', b'l'];
 /// Bytes of the time, in microseconds: enough for 2,000 years.
 const TIME: usize = 7;
 
-/// Bytes of the writer's number that an id has room for.
+/// Bytes of the writer's number that fit into an id.
 const WRITER: usize = 12 - TIME;
 
 fn id_of(mark: [u8; 4], born: Stamp) -> VersionId {
@@ -33,17 +32,17 @@ fn id_of(mark: [u8; 4], born: Stamp) -> VersionId {
 }
 
 impl VersionId {
-    /// Of a version that is kept, written with this stamp or soon after.
+    /// The id of a kept version that is written with this stamp or soon after.
     pub fn kept(born: Stamp) -> Self {
         id_of(KEPT, born)
     }
 
-    /// The same of the version `null`.
+    /// As [`VersionId::kept`], for the `null` version.
     pub fn kept_null(born: Stamp) -> Self {
         id_of(KEPT_NULL, born)
     }
 
-    /// The stamp that the id of a kept version was made of, as far as it fits; `None` of others.
+    /// The stamp in the id of a kept version, with the writer truncated. `None` for other ids.
     pub fn born(self) -> Option<Stamp> {
         let micros = self.born_micros()?;
         let writer = self.0[4 + TIME..].iter().fold(0, |writer, byte| writer << 8 | u64::from(*byte));
@@ -55,14 +54,14 @@ impl VersionId {
         self.0.starts_with(&KEPT)
     }
 
-    /// When a kept version was born, in microseconds; `None` of others.
+    /// When a kept version was written, in microseconds. `None` for other ids.
     pub fn born_micros(self) -> Option<u64> {
         let is_kept = self.is_versioned() || self.0.starts_with(&KEPT_NULL);
         let time = is_kept.then_some(&self.0[4..4 + TIME])?;
         Some(time.iter().fold(0, |micros, byte| micros << 8 | u64::from(*byte)))
     }
 
-    /// Where a kept version has its row. `None`: it lives and ends with the object's.
+    /// The slot of a kept version's row. `None` if the version exists only in the current row.
     pub fn slot(self) -> Option<Slot> {
         let stamp = self.born()?;
         Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
@@ -70,25 +69,25 @@ impl VersionId {
 }
 
 impl Slot {
-    /// Of the version `null` while it is kept: behind all others.
+    /// The slot of the kept `null` version. It sorts after all others.
     pub const KEPT_NULL: Self = Self::Named { stamp: Stamp::ZERO, version: VersionId([0; 16]) };
 }
 
 impl ObjectVersion {
-    /// Whether it says that the object was deleted.
+    /// Whether this is a delete marker.
     pub fn is_marker(&self) -> bool {
         self.etag.is_empty()
     }
 }
 
 impl ObjectRow {
-    /// The row of its own that the object's version has, if it is kept.
+    /// For a current row, the version's own row, if the version is kept.
     pub fn kept(&self) -> Option<Self> {
         let slot = self.live().filter(|_| self.is_current())?.id.slot()?;
         Some(Self { slot, ..self.clone() })
     }
 
-    /// Whether this is the object's row, and the blocks and bytes of its version belong to another.
+    /// Whether this is a current row whose blocks and bytes are accounted to the version's own row.
     pub fn is_kept_apart(&self) -> bool {
         self.is_current() && self.live().is_some_and(|version| version.id.slot().is_some())
     }

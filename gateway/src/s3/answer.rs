@@ -1,4 +1,4 @@
-//! What operations answer.
+//! The response types of operations.
 
 use super::error::S3Result;
 use crate::http::body::ResponseBody;

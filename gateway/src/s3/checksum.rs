@@ -1,4 +1,4 @@
-//! The extra checksums of S3: their names, headers and digests, and which one a request asks for.
+//! S3's additional checksums (`x-amz-checksum-*`): their names and encodings, and which one a request asks for.
 
 use super::error::{Code, S3Error, S3Result};
 use crate::auth::payload::TrailerSink;

@@ -1,4 +1,4 @@
-//! What a response must not tell its caller.
+//! Redacts response headers and error details that the caller is not authorized to see.
 
 use super::actions::on_version;
 use super::answer::S3Response;

@@ -1,4 +1,4 @@
-//! How the interface is set up.
+//! The configuration of the S3 API.
 
 use super::unknown::Unknown;
 use crate::auth::AuthConfig;

@@ -1,4 +1,4 @@
-//! The header that names the source of a copy.
+//! Parses the `x-amz-copy-source` header.
 
 use super::error::{S3Error, S3Result};
 use crate::domain::VersionName;

@@ -1,5 +1,4 @@
-//! S3's errors: the codes we answer, their statuses and their XML, and the one map from the domain's and
-//! the authentication's errors to them.
+//! S3 errors: their codes, statuses and XML, and the mapping from domain and authentication errors.
 
 use super::xml::XmlWriter;
 use crate::auth::AuthError;

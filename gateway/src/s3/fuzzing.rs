@@ -1,7 +1,7 @@
-//! The parsers that meet bytes from outside, each as one function over arbitrary bytes: for the fuzz
-//! targets in `gateway/fuzz`, and for property tests in every normal run.
+//! Entry points for the parsers of untrusted input, each a function of arbitrary bytes. The fuzz targets in `gateway/fuzz` and the
+//! property tests call them.
 //!
-//! None may panic; what they can say about the result, they assert.
+//! No input may cause a panic. Each function also asserts the invariants of its result.
 
 use super::copy_source::parse_copy_source;
 use super::operation::Level;

@@ -1,4 +1,4 @@
-//! Headers that are stored with an object and given back: content headers and user metadata.
+//! The headers that are stored with an object and returned with it, and helpers to read request headers.
 
 use super::error::{Code, S3Error, S3Result};
 use crate::http::date;

@@ -1,11 +1,11 @@
-//! The S3 interface: from an HTTP request to a call of the domain, and back.
+//! The S3 API: translates HTTP requests into domain calls, and their results into responses.
 //!
-//! After the steps that all interfaces share ([`crate::front`]) come authorization ([`actions`]), strict headers and the
-//! operation. No object data is read before the last. What would change an operation and can't be done is refused by name ([`route`], [`strict`]).
+//! A request passes the steps that all APIs share ([`crate::front`]), then authorization ([`actions`]) and header validation, and then runs
+//! its operation. Only the operation reads object data. Unsupported features that would change the result are rejected with an error that
+//! names them ([`route`], [`strict`]).
 //!
-//! Written by hand and not on the crate s3s (0.14.1), which takes time from the system's clock alone, drops parameters and headers that
-//! its model lacks instead of refusing them, believes headers that were not signed, and has no signatures for K2V. With all that in front
-//! of it, only the XML of some twenty small documents would be left to it.
+//! The crate s3s (0.14.1) is not used. It only reads the system clock, ignores parameters and headers that its model lacks, trusts unsigned
+//! headers, and cannot verify K2V signatures. After working around that, it would only provide the XML of about twenty small documents.
 
 pub mod actions;
 mod answer;

@@ -1,4 +1,4 @@
-//! What is known of an operation of S3. The table of them all: [`super::operations`].
+//! The description of one S3 operation. [`super::operations`] has the table.
 
 use crate::domain::Right;
 

@@ -1,7 +1,7 @@
-//! The S3 surface as data: one row for each operation, read by routing, the strict layer, rights and metrics.
+//! The table of S3 operations, used for routing, header validation, authorization and metrics.
 //!
-//! To add an operation: its row, its function in [`op`], a test. Of the rows with a request's method and level the first that
-//! the request selects is meant, so those that nothing selects come last.
+//! To add an operation, add its row, its function in [`op`] and a test. Among the rows with the same method and level, the first that
+//! matches a request wins, so rows without a selector come last.
 
 use super::error::Code;
 use super::op::setting;

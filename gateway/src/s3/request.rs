@@ -1,4 +1,4 @@
-//! A request of S3 once it is authenticated and routed: typed access to its parameters and its body.
+//! An authenticated and routed S3 request, with typed access to its parameters and body.
 
 use super::error::{Code, S3Error, S3Result};
 use super::headers::text_of;

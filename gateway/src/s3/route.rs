@@ -1,9 +1,8 @@
-//! From method, place and query to an operation.
+//! Routes a request to an operation by its method, path and query.
 //!
-//! In S3 the query says which operation is meant: `PUT /bucket/key?tagging` must never be taken for a `PUT` of the object.
-//! So sub-resources that we lack are refused, and with them, on requests that change something, each parameter that looks
-//! like one: an unknown name without a value, as an operation of later years would have it. All other parameters that an
-//! operation doesn't take are ignored, as S3 does: people and programs add their own to links.
+//! In S3 the query selects the operation: `PUT /bucket/key?tagging` must never be treated as PutObject. Unsupported subresources are
+//! therefore rejected. So is any unknown parameter without a value on a request that modifies data, because it may be a future
+//! subresource. Other unknown parameters are ignored, as in S3, because applications add their own to URLs.
 
 use super::error::{Code, S3Error, S3Result};
 use super::operation::{Level, Operation};

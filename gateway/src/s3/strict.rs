@@ -1,8 +1,7 @@
-//! The strict layer: a header that changes what the operation does is honoured, or refused by name before anything is
-//! stored.
+//! Header validation: an unsupported header that would change what an operation does is rejected by name, before anything is stored.
 //!
-//! All others pass. SDKs and proxies add headers of their own to every call, and S3 ignores those that it does not know
-//! and those that belong to other operations: who refuses them turns away all programs behind that SDK.
+//! All other headers pass. SDKs and proxies add their own to every request, and S3 ignores unknown headers and those of other operations.
+//! Rejecting them would break every application that uses such an SDK.
 
 use super::encryption;
 use super::error::{Code, S3Error, S3Result};

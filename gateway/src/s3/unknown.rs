@@ -1,5 +1,4 @@
-//! Headers and query parameters that mean nothing here. They are ignored, as S3 does; the operator can see which there were, or
-//! choose to have them refused.
+//! Unknown headers and query parameters. They are ignored, as in S3, but counted and logged. The operator can choose to reject them.
 
 use super::error::{S3Error, S3Result};
 use super::operation::Operation;

@@ -1,4 +1,4 @@
-//! Transfer acceleration. There is none, so it can only be suspended.
+//! The transfer acceleration setting. Hayloft has no acceleration, so only `Suspended` is accepted.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};

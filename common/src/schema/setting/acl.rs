@@ -1,4 +1,4 @@
-//! Access control lists: whom a bucket or an object is open to besides those who have rights on the bucket.
+//! Access control lists (ACLs), which grant access to a bucket or object in addition to the permissions of access keys.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use std::str::FromStr;
 
 /// Most grants in a list, as in S3.
 pub const MAX_GRANTS: usize = 100;
-/// What the text of a list begins with that has no name.
+/// The prefix of the text form of an ACL that is not canned.
 const GRANTS: &str = "grants:";
 
-/// The bucket's own.
+/// The ACL of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Acl {
@@ -18,16 +18,16 @@ pub struct Acl {
     pub canned: AccessList,
 }
 
-/// A list as it is stored: by its name, if S3 has one for it.
+/// An ACL. It is stored by its canned name if it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum AccessList {
     Canned(CannedAcl),
-    /// All that there are, the owner's among them.
+    /// Every grant, including the owner's.
     Grants(Vec<Grant>),
 }
 
-/// The lists that S3 has names for.
+/// S3's canned ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CannedAcl {
     Private,
@@ -45,7 +45,7 @@ pub struct Grant {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Grantee {
     Everybody,
-    /// Whoever has an access key.
+    /// Any caller with an access key.
     Keys,
     /// An access key, by its id.
     Key(String),
@@ -122,7 +122,7 @@ impl CannedAcl {
         }
     }
 
-    /// What it gives, besides the owner's full control.
+    /// Its grants, apart from the owner's full control.
     fn grants(self) -> Vec<Grant> {
         let grants = |to: Grantee, gives: &[Permission]| {
             gives.iter().map(|gives| Grant { to: to.clone(), gives: *gives }).collect()
@@ -139,7 +139,7 @@ impl CannedAcl {
 impl AccessList {
     pub const PRIVATE: Self = Self::Canned(CannedAcl::Private);
 
-    /// The list with just these grants, put by this owner.
+    /// The ACL with exactly these grants: a canned one if they match it.
     pub fn of_grants(owner: &str, grants: Vec<Grant>) -> Self {
         let named = CannedAcl::ALL.into_iter().find(|acl| {
             let own = Self::Canned(*acl).grants(owner);
@@ -148,7 +148,7 @@ impl AccessList {
         named.map_or(Self::Grants(grants), Self::Canned)
     }
 
-    /// All grants, for this owner to see.
+    /// All grants, given the id of the owner.
     pub fn grants(&self, owner: &str) -> Vec<Grant> {
         match self {
             Self::Canned(acl) => {
@@ -159,7 +159,7 @@ impl AccessList {
         }
     }
 
-    /// Whether it gives that to a caller with this key, or with none.
+    /// Whether it grants the permission to a caller. `key` is `None` for anonymous callers.
     pub fn gives(&self, wanted: Permission, key: Option<&str>) -> bool {
         match self {
             Self::Canned(acl) => acl.grants().iter().any(|grant| grant.gives(wanted, key)),
@@ -167,7 +167,7 @@ impl AccessList {
         }
     }
 
-    /// Whether it opens anything to people that nobody chose.
+    /// Whether it grants anything to a group.
     pub fn is_public(&self) -> bool {
         match self {
             Self::Canned(acl) => *acl != CannedAcl::Private,
@@ -175,7 +175,7 @@ impl AccessList {
         }
     }
 
-    /// What is left of it for single keys.
+    /// The ACL without its grants to groups.
     #[must_use]
     pub fn without_public(&self) -> Self {
         match self {
@@ -222,7 +222,7 @@ impl FromStr for AccessList {
         if let Some(acl) = CannedAcl::named(text) {
             return Ok(Self::Canned(acl));
         }
-        let unknown = || format!("`{text}` is no list that is known, such as `public-read`");
+        let unknown = || format!("`{text}` is not a valid ACL: use a canned ACL such as `public-read`");
         let list = text.strip_prefix(GRANTS).ok_or_else(unknown)?;
         let grant = |grant: &str| {
             let (gives, to) = grant.split_once('=')?;

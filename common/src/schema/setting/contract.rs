@@ -1,4 +1,4 @@
-//! What every setting of a bucket is and says.
+//! The trait that every bucket setting implements, and its validation errors.
 
 use crate::capability::Requirement;
 use crate::limits::MAX_SETTING;
@@ -7,14 +7,14 @@ use serde::de::DeserializeOwned;
 
 /// A bucket setting. Its fields are named as the elements of S3's XML, in JSON too.
 pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Names it where it is stored. Never reuse one.
+    /// Its number in the settings row. Never reuse one.
     const NUMBER: u16;
     /// Its query parameter in S3, its field in JSON and its word on the command line.
     const NAME: &'static str;
     /// The root element of its XML.
     const ELEMENT: &'static str;
 
-    /// Refuses what is not valid, and what can't be honoured.
+    /// Rejects invalid and unsupported values.
     fn check(&self) -> Result<(), Refusal>;
 
     /// What in this value a gateway of an earlier release would mishandle.
@@ -23,14 +23,14 @@ pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
     }
 }
 
-/// Why a setting is not taken.
+/// Why a setting is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error("{0}")]
     Tag(String),
     #[error("{0}")]
     Malformed(String),
-    /// Well-formed, but S3 does not take it.
+    /// Well-formed, but S3 rejects it.
     #[error("{0}")]
     Request(String),
     #[error("{0}")]
@@ -39,8 +39,8 @@ pub enum Refusal {
     Policy(String),
     #[error("Default retention period must be a positive integer value, at most {most}")]
     Period { most: i64 },
-    #[error("{0} can't be honoured")]
+    #[error("{0} is not supported")]
     Lacking(&'static str),
-    #[error("the setting takes {len} bytes, at most {MAX_SETTING} are kept")]
+    #[error("the setting is too large: {len} bytes, and the limit is {MAX_SETTING}")]
     TooLarge { len: usize },
 }

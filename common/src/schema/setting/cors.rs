@@ -1,4 +1,4 @@
-//! Which pages of other origins may use a bucket from a browser, by S3's rules.
+//! S3 CORS rules: which web origins may access a bucket from a browser.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ impl Setting for Cors {
     fn check(&self) -> Result<(), Refusal> {
         let len = self.rules.len();
         if len == 0 || len > MAX_RULES {
-            return Err(Refusal::Malformed(format!("there are {len} rules, 1 to {MAX_RULES} are taken")));
+            return Err(Refusal::Malformed(format!("expected 1 to {MAX_RULES} rules, found {len}")));
         }
         self.rules.iter().try_for_each(CorsRule::check)
     }
@@ -81,7 +81,7 @@ impl CorsRule {
         Ok(())
     }
 
-    /// Whether pages of any origin are let in: then the answer is the same for all of them.
+    /// Whether the rule allows any origin. The response then does not depend on the origin.
     pub fn is_for_all(&self) -> bool {
         self.origins.iter().any(|origin| origin == "*")
     }
@@ -92,7 +92,7 @@ impl CorsRule {
     }
 }
 
-/// Whether `text` is as `allowed` says, in which one `*` stands for anything.
+/// Whether `text` matches the pattern `allowed`, which may contain one `*`.
 fn matches(allowed: &str, text: &str) -> bool {
     match allowed.split_once('*') {
         None => allowed == text,

@@ -1,6 +1,7 @@
-//! What becomes of objects and uploads as they age, by S3's rules.
+//! S3 lifecycle rules: when objects, versions and multipart uploads expire.
 //!
-//! Only reading and judging rules is here; who removes what is due asks again, on what a quorum holds, before it does.
+//! This module only validates and evaluates rules. The gateway's lifecycle worker applies them, after checking each candidate again with a
+//! quorum read.
 
 use super::{Refusal, Setting, Tag};
 use crate::date::read_iso;
@@ -23,7 +24,7 @@ pub struct Lifecycle {
 pub struct LifecycleRule {
     #[serde(rename = "ID", default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// As older programs write it; the same as in a filter.
+    /// The deprecated form of `Filter.Prefix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,14 +36,14 @@ pub struct LifecycleRule {
     pub noncurrent_version_expiration: Option<NoncurrentExpiration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abort_incomplete_multipart_upload: Option<AbortUploads>,
-    /// Other storage classes: there are none.
+    /// Always refused: there is only one storage class.
     #[serde(rename = "Transition", default, skip_serializing)]
     transitions: Vec<Transition>,
     #[serde(rename = "NoncurrentVersionTransition", default, skip_serializing)]
     noncurrent_transitions: Vec<Transition>,
 }
 
-/// A move to another storage class; only read, to be refused by its name.
+/// A transition to another storage class. It is parsed only so that the refusal can name it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Transition {
@@ -98,12 +99,12 @@ pub struct AbortUploads {
     pub days_after_initiation: u32,
 }
 
-/// What a rule may look at.
+/// The properties of an object, version or upload that rules evaluate.
 #[derive(Clone, Copy, Debug)]
 pub struct Aged<'a> {
     pub key: &'a str,
     pub size: u64,
-    /// `None`: nobody has looked. Rules that ask for tags take it for theirs.
+    /// `None` if the tags have not been read. Tag filters then match.
     pub tags: Option<&'a [Tag]>,
     /// When it was written or, for an old version, replaced; for an upload, begun.
     pub since_ms: u64,
@@ -117,7 +118,7 @@ impl Setting for Lifecycle {
     fn check(&self) -> Result<(), Refusal> {
         let len = self.rules.len();
         if len == 0 || len > MAX_RULES {
-            return Err(Refusal::Malformed(format!("there are {len} rules, 1 to {MAX_RULES} are taken")));
+            return Err(Refusal::Malformed(format!("expected 1 to {MAX_RULES} rules, found {len}")));
         }
         let mut ids = BTreeSet::new();
         for id in self.rules.iter().filter_map(|rule| rule.id.as_ref()) {
@@ -154,7 +155,7 @@ impl LifecycleRule {
         }
         match (&self.prefix, &self.filter) {
             (Some(_), Some(_)) => {
-                return Err(Refusal::Malformed("a rule has a Prefix beside its Filter".into()));
+                return Err(Refusal::Malformed("a rule cannot have both Prefix and Filter".into()));
             }
             (None, None) => return Err(Refusal::Malformed("a rule has no Filter".into())),
             (_, Some(filter)) => filter.check()?,
@@ -182,7 +183,7 @@ impl LifecycleRule {
                 (Some(_), None, None) | (None, Some(_), None) | (None, None, Some(_)) => {}
                 _ => {
                     return Err(Refusal::Malformed(
-                        "an Expiration says one of Date, Days and ExpiredObjectDeleteMarker".into(),
+                        "Expiration must have exactly one of Date, Days and ExpiredObjectDeleteMarker".into(),
                     ));
                 }
             }
@@ -214,19 +215,19 @@ impl LifecycleRule {
         Ok(())
     }
 
-    /// Whether the filter, or what it joins, is so.
+    /// Whether the predicate holds for the filter or its `And`.
     fn of(&self, is_so: fn(&Filter) -> bool) -> bool {
         self.filter.iter().any(|filter| is_so(filter) || filter.and.as_deref().is_some_and(is_so))
     }
 
-    /// Whether it is in force and about such an object or upload.
+    /// Whether the rule is enabled and its filter matches.
     pub fn is_about(&self, aged: &Aged<'_>) -> bool {
         self.status == Status::Enabled
             && self.prefix.as_ref().is_none_or(|prefix| aged.key.starts_with(prefix))
             && self.filter.as_ref().is_none_or(|filter| filter.lets_through(aged))
     }
 
-    /// When the current version of an object goes, in milliseconds since the epoch.
+    /// When the current version expires, in milliseconds since the epoch.
     pub fn expires_ms(&self, aged: &Aged<'_>) -> Option<u64> {
         let expiration = self.expiration.as_ref().filter(|_| self.is_about(aged))?;
         match (expiration.days, &expiration.date) {
@@ -236,7 +237,7 @@ impl LifecycleRule {
         }
     }
 
-    /// Whether an old version goes of which so many newer ones are old too.
+    /// Whether a noncurrent version expires, given the number of newer noncurrent versions.
     fn drops_old(&self, old: &Aged<'_>, newer: u32, now_ms: u64) -> bool {
         self.noncurrent_version_expiration.is_some_and(|expiration| {
             self.is_about(old)
@@ -245,7 +246,7 @@ impl LifecycleRule {
         })
     }
 
-    /// Whether a delete marker goes behind which there is nothing any more.
+    /// Whether a delete marker with no versions below it expires.
     fn drops_marker(&self, marker: &Aged<'_>, now_ms: u64) -> bool {
         let says = self.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker);
         let is_due = self.expires_ms(marker).is_some_and(|due| due <= now_ms);
@@ -260,23 +261,23 @@ impl LifecycleRule {
 }
 
 impl Lifecycle {
-    /// The rule by which an object goes first, and when.
+    /// The rule that expires an object first, and when.
     pub fn first_to_expire(&self, aged: &Aged<'_>) -> Option<(u64, &LifecycleRule)> {
         let dated = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(aged)?, rule)));
         dated.min_by_key(|(when, _)| *when)
     }
 
-    /// Whether an object goes now.
+    /// Whether an object has expired.
     pub fn expires(&self, object: &Aged<'_>, now_ms: u64) -> bool {
         self.first_to_expire(object).is_some_and(|(when, _)| when <= now_ms)
     }
 
-    /// Whether an old version goes now of which so many newer ones are old too.
+    /// Whether a noncurrent version has expired, given the number of newer noncurrent versions.
     pub fn drops_old(&self, old: &Aged<'_>, newer: u32, now_ms: u64) -> bool {
         self.rules.iter().any(|rule| rule.drops_old(old, newer, now_ms))
     }
 
-    /// Whether a delete marker goes now behind which there is nothing any more.
+    /// Whether a delete marker with no versions below it has expired.
     pub fn drops_marker(&self, marker: &Aged<'_>, now_ms: u64) -> bool {
         self.rules.iter().any(|rule| rule.drops_marker(marker, now_ms))
     }
@@ -287,7 +288,7 @@ impl Lifecycle {
         dated.min_by_key(|(when, _)| *when)
     }
 
-    /// Whether an upload that nobody finished is aborted now.
+    /// Whether an incomplete upload is due to be aborted.
     pub fn aborts(&self, upload: &Aged<'_>, now_ms: u64) -> bool {
         self.first_to_abort(upload).is_some_and(|(when, _)| when <= now_ms)
     }
@@ -321,7 +322,7 @@ impl Filter {
         self.object_size_greater_than.is_some() || self.object_size_less_than.is_some()
     }
 
-    /// How many conditions stand side by side.
+    /// The number of conditions, not counting those under `And`.
     fn len(&self) -> usize {
         let sizes = [self.object_size_greater_than, self.object_size_less_than];
         usize::from(self.prefix.is_some()) + self.tags.len() + sizes.iter().flatten().count()
@@ -330,11 +331,11 @@ impl Filter {
     fn check(&self) -> Result<(), Refusal> {
         let malformed = |text: &str| Err(Refusal::Malformed(text.to_owned()));
         match &self.and {
-            None if self.len() > 1 => malformed("several conditions of a Filter must stand in an And"),
-            Some(_) if self.len() > 0 => malformed("a Filter has conditions beside its And"),
-            Some(and) if and.and.is_some() || and.len() < 2 => {
-                malformed("an And joins two or more conditions")
+            None if self.len() > 1 => {
+                malformed("a Filter with several conditions must combine them with And")
             }
+            Some(_) if self.len() > 0 => malformed("a Filter with And cannot have other conditions"),
+            Some(and) if and.and.is_some() || and.len() < 2 => malformed("And needs at least two conditions"),
             _ => Ok(()),
         }
     }

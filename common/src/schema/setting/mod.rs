@@ -1,11 +1,11 @@
-//! Settings of a bucket: documents, each of which one file here describes. Format 1.
+//! Bucket settings: JSON documents, one kind per file. Format 1.
 //!
-//! To add one: its file, its two lines below, its operations in `gateway::s3::operations`. Everything else treats all alike:
-//! S3, the administration interface and the command line read and write them by one way, and storage nodes keep and merge
-//! documents that they don't know, the later one of each number.
+//! To add one, add its file, its two lines below, and its operations in `gateway::s3::operations`. All other code is generic: S3, the admin
+//! API and the CLI share one path to read and write settings, and storage nodes merge documents by number without parsing them, last
+//! writer wins.
 //!
-//! They stand in a table of their own, one row for each bucket, since nodes of release 0.1 refuse a bucket's row with more
-//! fields. (Monotonic reads and quotas are older, and fields of that row.)
+//! Settings have their own table, with one row per bucket, because nodes of release 0.1 reject a bucket row with additional fields.
+//! Monotonic reads and quotas predate the table and are fields of the bucket row.
 
 mod accelerate;
 mod acl;

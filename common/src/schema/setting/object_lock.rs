@@ -1,4 +1,4 @@
-//! Whether versions of a bucket can be locked, and for how long they are from the start.
+//! The Object Lock configuration of a bucket, with its default retention.
 
 use super::{Refusal, Setting};
 use crate::schema::{Retention, RetentionMode};
@@ -48,14 +48,14 @@ impl Setting for ObjectLock {
         let (len, most) = match (rule.days, rule.years) {
             (Some(days), None) => (days, MAX_DAYS),
             (None, Some(years)) => (years, MAX_YEARS),
-            _ => return Err(Refusal::Malformed("a DefaultRetention says either Days or Years".into())),
+            _ => return Err(Refusal::Malformed("DefaultRetention must have either Days or Years".into())),
         };
         if (1..=most).contains(&len) { Ok(()) } else { Err(Refusal::Period { most }) }
     }
 }
 
 impl ObjectLock {
-    /// The retention of a version that says none itself.
+    /// The default retention for a version that is written now.
     pub fn retention(&self, now_ms: u64) -> Option<Retention> {
         let rule = &self.rule.as_ref()?.default_retention;
         let days =

@@ -58,11 +58,11 @@ impl Setting for Origin {
             Self { endpoint, .. } if !endpoint.contains("://") => {
                 Err(Refusal::Argument(format!("`{endpoint}` is not a URL: write https://HOST")))
             }
-            Self { bucket, .. } if bucket.is_empty() => missing("the bucket's name there"),
+            Self { bucket, .. } if bucket.is_empty() => missing("the origin's bucket name"),
             Self { access_key_id, secret_access_key, .. }
                 if access_key_id.is_empty() || secret_access_key.is_empty() =>
             {
-                missing("an access key of the store")
+                missing("the origin's access key")
             }
             Self { session_token, ca_certificates, .. }
                 if session_token.iter().chain(ca_certificates).any(|text| text.len() > MAX_TEXT) =>

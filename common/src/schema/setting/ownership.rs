@@ -1,4 +1,4 @@
-//! Whether a bucket has ACLs.
+//! Object ownership controls, which decide whether ACLs are enabled.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ impl Setting for OwnershipControls {
     fn check(&self) -> Result<(), Refusal> {
         match self.rules.len() {
             1 => Ok(()),
-            len => Err(Refusal::Malformed(format!("there are {len} rules, one is taken"))),
+            len => Err(Refusal::Malformed(format!("expected exactly one rule, found {len}"))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A bucket's policy. What the language means: [`crate::policy`].
+//! The stored form of a bucket policy. [`crate::policy`] parses and evaluates it.
 
 use super::{Refusal, Setting};
 use crate::capability::Requirement;

@@ -1,4 +1,4 @@
-//! What keeps a bucket from being opened by mistake.
+//! The public access block, which prevents a bucket from being made public by mistake.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 pub struct PublicAccessBlock {
     /// Refuses public ACLs when they are put.
     pub block_public_acls: bool,
-    /// Takes public ACLs that are there for private ones.
+    /// Ignores the public grants of existing ACLs.
     pub ignore_public_acls: bool,
     /// Refuses public policies when they are put.
     pub block_public_policy: bool,
-    /// Lets nobody in by a public policy but access keys that have rights of their own.
+    /// Applies a public policy only to access keys that have permissions on the bucket.
     pub restrict_public_buckets: bool,
 }
 

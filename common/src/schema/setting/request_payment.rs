@@ -1,4 +1,4 @@
-//! Who pays for requests. Nobody is billed here, so only the bucket's owner can be said.
+//! The request payment setting. Hayloft has no billing, so only `BucketOwner` is accepted.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
-//! Moments of a bucket that are kept: the versions that were its objects then can't be deleted.
+//! Bucket snapshots. A version that was current at the time of a snapshot cannot be deleted.
 //!
-//! A snapshot is a name for a moment and nothing else, so it takes no time and no space, however large the bucket is.
+//! A snapshot is only a named point in time, so creating one takes constant time and space, however large the bucket is.
 
 use super::{Refusal, Setting};
 use crate::date::{read_iso, write_iso};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 const MAX_SNAPSHOTS: usize = 1000;
 const MAX_NAME: usize = 63;
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// What the names of those begin with that a schedule takes.
+/// The name prefix of scheduled snapshots.
 const BY_SCHEDULE: &str = "auto-";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,22 +53,22 @@ impl Setting for Snapshots {
                 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
             if !is_name {
                 let text = format!(
-                    "`{}` is no name of a snapshot: 1 to {MAX_NAME} letters, digits, `-`, `_` and `.`",
+                    "`{}` is not a valid snapshot name: use 1 to {MAX_NAME} letters, digits, `-`, `_` and `.`",
                     name.escape_debug()
                 );
                 return Err(Refusal::Argument(text));
             }
             if read_iso(at).is_none() {
-                return Err(Refusal::Malformed(format!("`{}` is no date", at.escape_debug())));
+                return Err(Refusal::Malformed(format!("`{}` is not an ISO 8601 date", at.escape_debug())));
             }
             if !names.insert(name) {
-                return Err(Refusal::Argument(format!("there are two snapshots `{name}`")));
+                return Err(Refusal::Argument(format!("the snapshot name `{name}` is already in use")));
             }
         }
         let schedule = self.schedule.as_ref();
         if schedule.is_some_and(|s| s.every_hours == 0 || !(1..=MAX_SNAPSHOTS as u32 / 2).contains(&s.keep)) {
             let text = format!(
-                "a schedule says how many hours lie between snapshots, and keeps 1 to {}",
+                "a schedule needs an interval of at least one hour, and must keep 1 to {} snapshots",
                 MAX_SNAPSHOTS / 2
             );
             return Err(Refusal::Argument(text));
@@ -82,7 +82,7 @@ impl Snapshot {
         read_iso(&self.at).unwrap_or_default()
     }
 
-    /// Of that moment, with a name that tells it.
+    /// A snapshot that is named after its time.
     pub fn of(prefix: &str, at_ms: u64) -> Self {
         let at = write_iso(at_ms);
         let digits = at[..19].replace(':', "").replace('T', "-");
@@ -95,7 +95,7 @@ impl Snapshots {
         self.snapshots.iter().find(|snapshot| snapshot.name == name)
     }
 
-    /// One to which a version belongs that was written and, perhaps, replaced at those moments.
+    /// A snapshot that includes a version which was written, and possibly replaced, at these times.
     pub fn holding(&self, written_ms: u64, replaced_ms: Option<u64>) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| {
             let at = snapshot.at_ms();
@@ -103,8 +103,8 @@ impl Snapshots {
         })
     }
 
-    /// Takes what is due by the schedule, and drops the oldest of those that are too many. Whoever does that at the same time does the
-    /// same. True if anything changed.
+    /// Creates the snapshot that is due, and drops the oldest scheduled ones beyond the limit. Gateways that do this concurrently get the
+    /// same result. Returns whether anything changed.
     pub fn keep_schedule(&mut self, now_ms: u64) -> bool {
         let Some(Schedule { every_hours, keep }) = self.schedule else { return false };
         let every_ms = u64::from(every_hours.max(1)) * HOUR_MS;

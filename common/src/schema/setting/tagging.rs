@@ -1,4 +1,4 @@
-//! Tags of a bucket, by S3's rules.
+//! Bucket and object tags, and S3's limits on them.
 
 use super::{Refusal, Setting};
 use crate::percent::{self, PercentError};
@@ -61,15 +61,15 @@ impl TagSet {
         (!pairs.is_empty()).then(|| pairs.join("&"))
     }
 
-    /// Refuses what is no set of tags of an object.
+    /// Validates an object's tags.
     pub fn check_for_object(&self) -> Result<(), Refusal> {
         self.check(MAX_OBJECT_TAGS)
     }
 
-    /// Refuses what is no set of at most `most` tags.
+    /// Validates a set of at most `most` tags.
     fn check(&self, most: usize) -> Result<(), Refusal> {
         if self.tags.len() > most {
-            return Err(Refusal::Tag(format!("{} tags, at most {most} are taken", self.tags.len())));
+            return Err(Refusal::Tag(format!("too many tags: {}, and the limit is {most}", self.tags.len())));
         }
         let mut keys = BTreeSet::new();
         for Tag { key, value } in &self.tags {

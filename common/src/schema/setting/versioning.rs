@@ -1,4 +1,4 @@
-//! Whether a bucket keeps what is replaced and deleted.
+//! The versioning state of a bucket.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub struct Versioning {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VersioningStatus {
     Enabled,
-    /// What was kept stays; what is written from now on replaces the version `null` only.
+    /// Existing versions remain, and new writes replace the `null` version.
     Suspended,
 }
 

@@ -1,4 +1,4 @@
-//! A bucket as a website: which object a path means, and where else a visitor is sent.
+//! Static website hosting: index and error documents, and redirect rules.
 
 use super::{Refusal, Setting};
 use serde::{Deserialize, Serialize};
@@ -84,11 +84,11 @@ pub struct Redirect {
     pub http_redirect_code: Option<String>,
 }
 
-/// Where a visitor is sent.
+/// The target of a redirect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RedirectTarget {
     pub code: u16,
-    /// None: as he came.
+    /// `None` keeps the request's protocol.
     pub protocol: Option<Protocol>,
     pub host: Option<String>,
     /// The rule's replacement text, which starts the path. It is URL text, not a key: `#!/` starts a fragment.
@@ -200,13 +200,13 @@ impl Website {
         self.routing_rules.as_ref().map_or(&[], |rules| &rules.rules)
     }
 
-    /// The object that a path without its first slash means: a folder is its index.
+    /// The object key for a path without its leading slash. A folder maps to its index document.
     pub fn key_of(&self, path: &str) -> String {
         let suffix = self.index_document.as_ref().map_or("", |index| index.suffix.as_str());
         if path.is_empty() || path.ends_with('/') { format!("{path}{suffix}") } else { path.to_owned() }
     }
 
-    /// Where a visitor is sent who asks for a key, before it is looked for, or after that gave an error.
+    /// The redirect for a key: before the object is read if `error` is `None`, otherwise after the read failed with that status.
     pub fn redirect(&self, key: &str, error: Option<u16>) -> Option<RedirectTarget> {
         if let Some(Host { host_name, protocol }) = &self.redirect_all_requests_to {
             let (host, key) = (Some(host_name.clone()), key.to_owned());

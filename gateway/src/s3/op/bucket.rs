@@ -1,4 +1,4 @@
-//! Buckets: create, look, delete, list.
+//! ListBuckets, CreateBucket, HeadBucket, GetBucketLocation and DeleteBucket.
 
 use super::{Context, acl, empty, lock, set, setting, write_owner, xml_response};
 use crate::auth::sigv4::Authorization;

@@ -1,4 +1,4 @@
-//! What the functions of operations have in common.
+//! Helpers on [`Context`] that several operations share.
 
 use super::authorized::Context;
 use crate::auth::AuthError;

@@ -1,4 +1,4 @@
-//! CopyObject and UploadPartCopy: the source is read by its own conditions and rights.
+//! CopyObject and UploadPartCopy. The source has its own preconditions and is authorized separately.
 
 use super::get::conditions;
 use super::{

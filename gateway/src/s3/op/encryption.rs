@@ -1,4 +1,4 @@
-//! Encryption by the server: what the operator says of the disks, in S3's words. There is nothing to choose.
+//! Bucket encryption operations. They report the disk encryption that the operator has declared; clients cannot change it.
 
 use super::{Context, empty, xml_response};
 use crate::domain::Bucket;

@@ -1,4 +1,4 @@
-//! The rules by which a bucket's objects come of age, and what answers say of that.
+//! Lifecycle configuration operations, and the `x-amz-expiration` response header.
 
 use super::{Context, set, setting};
 use crate::domain::{Bucket, Gateway, TRANSITION_MINIMUM};

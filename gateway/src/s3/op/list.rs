@@ -1,4 +1,4 @@
-//! Listings of objects and of uploads under way.
+//! Listings of objects, versions and multipart uploads.
 
 use super::{Context, write_owner, xml_response};
 use crate::domain::{

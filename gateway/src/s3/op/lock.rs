@@ -1,6 +1,6 @@
-//! Object lock: whether a bucket has it, and what keeps a version from being deleted.
+//! Object Lock operations: the bucket's configuration, and the retention and legal hold of a version.
 //!
-//! The write right is enough to set or extend a lock. Removing one needs the owner right, or a policy that allows the action.
+//! Write permission is enough to set or extend a lock. Removing one needs owner permission, or a policy that allows the action.
 
 use super::{Context, empty, setting, told, xml_response};
 use crate::authorize::{Action, Permit};

@@ -1,4 +1,4 @@
-//! The operations, one function each: parameters in, a call of the domain, an answer out.
+//! The S3 operations. Each is a function that parses its parameters, calls the domain and builds the response.
 
 pub(super) mod acl;
 pub(super) mod attributes;

@@ -1,4 +1,4 @@
-//! Bucket policies. They are JSON, so they have operations of their own; they are kept as other settings are.
+//! Bucket policy operations. Policies are stored like other settings, but have their own operations because they are JSON.
 
 use super::{Context, empty, xml_response};
 use crate::domain::{Bucket, DomainError};

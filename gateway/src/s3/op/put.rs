@@ -1,8 +1,8 @@
 //! PutObject.
 //!
-//! A condition that fails is answered before the body is asked for if the client waits for that (`Expect:
-//! 100-continue`), and else as soon as it is known: short bodies are then read to their end and dropped, since many clients
-//! send all before they read, of long ones the connection is closed.
+//! If the client sent `Expect: 100-continue`, a failed precondition is reported before the body is requested. Otherwise it is reported as
+//! soon as it is known. A short body is then drained first, because many clients send everything before they read the response. With a
+//! long body the connection is closed.
 
 use super::{
     Context, acl, empty, lifecycle, lock, set_checksum, set_etag, set_expiry, set_new_version, tags,

@@ -1,4 +1,4 @@
-//! Settings of buckets: one way for all of them, and the truth about those that are not set.
+//! Generic get, put and delete operations for bucket settings, and the responses for settings that are not set.
 
 use super::{Context, acl, empty, xml_response};
 use crate::domain::{Bucket, DomainError};

@@ -1,4 +1,4 @@
-//! Whether a bucket keeps versions.
+//! GetBucketVersioning and PutBucketVersioning.
 
 use super::{Context, setting, told};
 use crate::domain::Bucket;

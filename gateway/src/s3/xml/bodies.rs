@@ -1,5 +1,5 @@
-//! The XML bodies of requests: DeleteObjects and CompleteMultipartUpload. Strict: an element
-//! that asks for something we don't know is an error, never dropped.
+//! The request bodies of DeleteObjects and CompleteMultipartUpload. An unknown element is an error, so that nothing a client asks for is
+//! silently ignored.
 
 use super::reader::{Element, parse};
 use crate::domain::{ChecksumAlgorithm, Precondition, VersionName};

@@ -1,7 +1,7 @@
-//! Documents between XML and serde: elements are fields by their names, repeated ones are lists.
+//! Maps XML documents to and from serde types: elements are fields, and repeated elements are lists.
 //!
-//! Over the tree of [`super::reader`] and not quick-xml's own deserializer, which cuts spaces off texts, takes attributes for
-//! fields and wants the items of a list side by side.
+//! It builds on the tree of [`super::reader`], because quick-xml's deserializer trims text, treats attributes as fields, and requires the
+//! items of a list to be adjacent.
 
 use super::bodies::root;
 use super::reader::Element;

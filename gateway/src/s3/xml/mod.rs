@@ -1,4 +1,4 @@
-//! XML of S3: a writer that escapes everything, and a small reader with limits.
+//! S3 XML: a writer that escapes all text, and a small parser with limits.
 
 mod bodies;
 mod document;

@@ -1,5 +1,5 @@
-//! Reads a request's XML into a small tree. Takes any bytes: no entities but the five of XML, no DTD,
-//! bounded depth and count; attributes and namespaces mean nothing.
+//! Parses a request's XML into a small tree. It is safe on any input: depth and element count are limited, and DTDs and custom entities
+//! are rejected. Attributes and namespaces are ignored.
 
 use quick_xml::Reader;
 use quick_xml::events::{BytesRef, Event};
