@@ -1,5 +1,4 @@
-//! What an operation can end with when it does not succeed: one typed enum, which each API maps to its own codes
-//! in one function. Nothing here knows HTTP.
+//! The errors of domain operations. Each API maps them to its own codes in one function; nothing here depends on HTTP.
 
 use crate::blocks::body::BodyError;
 use crate::blocks::checksum::ChecksumAlgorithm;
@@ -10,55 +9,59 @@ use hayloft_common::capability::UpgradeRequired;
 pub enum DomainError {
     #[error("access key {id} does not exist, was deleted or has expired")]
     NoSuchKeyId { id: String },
-    #[error("access key {id} exists already")]
+    #[error("access key {id} already exists")]
     KeyExists { id: String },
-    #[error("{action} is not allowed on bucket {bucket}: check the key's rights and the bucket's policy")]
+    #[error(
+        "{action} is not allowed on bucket {bucket}: check the key's permissions and the bucket's policy"
+    )]
     AccessDenied { bucket: String, action: &'static str },
-    #[error("the access key may not create buckets")]
+    #[error("the access key is not allowed to create buckets")]
     MayNotCreateBucket,
 
     #[error("bucket {name} does not exist")]
     NoSuchBucket { name: String },
-    #[error("bucket {name} exists and belongs to someone else")]
+    #[error("bucket {name} already exists and has another owner: choose a different name")]
     BucketAlreadyExists { name: String },
-    #[error("bucket {name} exists and is yours")]
+    #[error("bucket {name} already exists, and you own it")]
     BucketAlreadyOwnedByYou { name: String },
     #[error("bucket {name} is not empty")]
     BucketNotEmpty { name: String },
-    #[error("`{name}` is not a bucket name: {rule}")]
+    #[error("`{name}` is not a valid bucket name: {rule}")]
     InvalidBucketName { name: String, rule: &'static str },
     /// Removing the last name a bucket is known by.
     #[error("{name} is the bucket's only name: give it another one first, or delete the bucket")]
     LastAlias { name: String },
 
-    #[error("bucket {bucket} has a quota of {most} {what}; {used} are used, and this would add {more}")]
+    #[error(
+        "bucket {bucket} has a quota of {most} {what}; {used} are used, and this would add {more}. Delete data or raise the quota"
+    )]
     QuotaExceeded { bucket: String, what: &'static str, used: u64, most: u64, more: u64 },
 
     #[error("object {key} does not exist")]
     NoSuchKey { key: String },
     #[error("object {key} has no version {version}")]
     NoSuchVersion { key: String, version: String },
-    /// What was asked for by its version id says only that the object was deleted.
+    /// The requested version is a delete marker.
     #[error("version {version} of object {key} is a delete marker")]
     DeleteMarker { key: String, version: String, modified_ms: u64 },
-    /// An object lock keeps it.
+    /// A retention, legal hold or snapshot protects the version.
     #[error("this version of object {key} is protected by an object lock: {why}")]
     Locked { key: String, why: String },
-    /// What the bucket's other settings say does not go with it.
+    /// The request conflicts with the bucket's settings.
     #[error("{reason}")]
     BucketState { reason: &'static str },
-    #[error("an object key has 1 to 1024 bytes, this one {len}")]
+    #[error("the object key is {len} bytes long; it must be 1 to 1024 bytes")]
     KeyLength { len: usize },
     #[error("upload {upload} does not exist; it may have been completed or aborted")]
     NoSuchUpload { upload: String },
     #[error("the object has no part {number}")]
     NoSuchPart { number: u16 },
-    #[error("a part number is 1 to 10000, not {number}")]
+    #[error("part number {number} is invalid; it must be 1 to 10000")]
     PartNumber { number: u32 },
-    #[error("the range {first}..={last} is not inside the source of {size} bytes")]
+    #[error("the range {first}..={last} is outside the source object, which has {size} bytes")]
     InvalidSourceRange { first: u64, last: u64, size: u64 },
 
-    #[error("the body's MD5 is not the one announced")]
+    #[error("the body does not match its Content-MD5")]
     BadDigest,
     #[error("the body's {} is {found}, not {expected}", .algorithm.name())]
     BadChecksum { algorithm: ChecksumAlgorithm, expected: String, found: String },
@@ -69,43 +72,43 @@ pub enum DomainError {
     UnverifiableChecksum { algorithm: ChecksumAlgorithm },
     #[error("the upload was created with the checksum algorithm {}", .wanted.map_or("none", ChecksumAlgorithm::name))]
     ChecksumMismatch { wanted: Option<ChecksumAlgorithm> },
-    #[error("the trailer that was announced with the checksum did not come")]
+    #[error("the checksum trailer declared in x-amz-trailer is missing")]
     MissingTrailer,
     #[error("the body ended after {got} of {want} bytes")]
     IncompleteBody { got: u64, want: u64 },
     #[error(transparent)]
     Body(#[from] BodyError),
-    #[error("{size} bytes are more than the {max} allowed")]
+    #[error("the size of {size} bytes exceeds the limit of {max} bytes")]
     EntityTooLarge { size: u64, max: u64 },
-    #[error("part {number} has {size} bytes; all but the last need at least {min}")]
+    #[error("part {number} has {size} bytes; every part except the last must have at least {min}")]
     EntityTooSmall { number: u16, size: u64, min: u64 },
-    #[error("part {number} was not uploaded, or its ETag or checksum is not the one named")]
+    #[error("part {number} was not uploaded, or its ETag or checksum does not match the request")]
     InvalidPart { number: u16 },
-    #[error("the parts named are not in ascending order")]
+    #[error("the parts must be listed in ascending order of part number")]
     InvalidPartOrder,
     #[error("the list of parts is empty")]
     NoParts,
-    #[error("the completed object would have {found} bytes, not the {expected} announced")]
+    #[error("the completed object would have {found} bytes, but x-amz-mp-object-size is {expected}")]
     WrongObjectSize { expected: u64, found: u64 },
     #[error(transparent)]
     UpgradeRequired(#[from] UpgradeRequired),
-    /// The request makes no sense for a reason that needs no type of its own.
+    /// An invalid request that needs no variant of its own.
     #[error("{reason}")]
     InvalidArgument { reason: String },
 
-    /// What is there is not what the request asked for; nothing was written, nor will be.
-    #[error("the condition {condition} does not hold of the object that is there")]
+    /// The write has not taken effect, and never will.
+    #[error("the precondition {condition} does not hold for the current object")]
     PreconditionFailed { condition: &'static str },
-    /// A conditional write met others again and again; nothing was written, nor will be.
+    /// A conditional write lost to concurrent writes. It has not taken effect, and never will.
     #[error(
-        "other writers of the same key kept coming first; nothing was written: look again, then try again"
+        "write conflict: concurrent requests changed the same key, and nothing was written. Read it again, then retry"
     )]
     Conflict,
-    /// Not enough storage nodes answered. What was to be written may have been, or may still be.
-    #[error("not enough storage nodes answer: {detail}")]
+    /// No quorum responded. A write may have taken effect, or may still.
+    #[error("not enough storage nodes are responding: {detail}")]
     Unavailable {
         detail: String,
-        /// It can't be told whether a write was carried out.
+        /// A write was sent, and its outcome is unknown.
         is_unknown: bool,
     },
     /// Another S3 store failed, refused or sent something unexpected. The reason may name its address, so it is for operators only.
@@ -113,19 +116,19 @@ pub enum DomainError {
     Origin { reason: String },
     #[error("the object is archived in the store from which this bucket is being migrated: restore it there")]
     Archived { key: String },
-    /// Storage nodes have no room left.
+    /// The storage nodes are out of disk space.
     #[error("the storage nodes have no space left: {detail}")]
     NoSpace { detail: String },
     /// This gateway is at a limit of its own: the client should slow down.
     #[error("overloaded: {what}")]
     Overloaded { what: &'static str },
-    /// Other writers of the same row kept winning.
-    #[error("other writers of the same key kept coming first; try again")]
+    /// A write lost to concurrent writes on every attempt.
+    #[error("write conflict: too many concurrent writes to the same key. Retry the request")]
     Contention,
-    /// Others wrote the same row while not all nodes answered. What was to be written may have stood for a moment, or not.
+    /// Concurrent writes replaced the row while some nodes did not respond. This write may or may not have taken effect before them.
     #[error(
-        "other writers of the same key came in between, and it can't be found out whether this was carried out: look \
-         before you repeat it"
+        "write conflict: concurrent requests changed the same key, and it is not known whether this write took effect. Check \
+         the current state before you retry"
     )]
     Overtaken,
     /// All copies of data that should be there are missing or damaged.
@@ -136,10 +139,11 @@ pub enum DomainError {
 }
 
 impl DomainError {
-    /// It can't be told whether a write was carried out.
+    /// The error for a write whose outcome is unknown.
     pub(crate) fn outcome_unknown(why: impl std::fmt::Display) -> Self {
-        let detail =
-            format!("{why}. It is not known whether this was carried out: look before you repeat it");
+        let detail = format!(
+            "{why}. It is not known whether the write took effect: check the current state before you retry"
+        );
         Self::Unavailable { detail, is_unknown: true }
     }
 

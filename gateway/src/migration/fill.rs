@@ -189,7 +189,7 @@ impl Round<'_> {
         {
             let filled = setting::Origin { is_filled: true, ..self.setting.clone() };
             progress::write(self.gateway, self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
-            tracing::info!(bucket = %self.bucket.id(), "the bucket is filled from its origin");
+            tracing::info!(bucket = %self.bucket.id(), "all objects have been copied from the origin");
             return Ok(Outcome::Done);
         }
         let has_failures = alive.values().any(|done| !done.failures.is_empty());
@@ -204,7 +204,7 @@ impl Round<'_> {
                 Ok(Some(_)) => {}
                 Ok(None) => return,
                 Err(error) => {
-                    tracing::warn!(bucket = %self.bucket.id(), %error, "the fill's progress was not saved");
+                    tracing::warn!(bucket = %self.bucket.id(), %error, "cannot save the progress of the migration");
                 }
             }
         }

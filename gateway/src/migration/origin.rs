@@ -71,7 +71,7 @@ pub async fn set(
     let remote = gateway.overlay.connect(&origin)?;
     // Before any object is read: a bucket that is its own origin would pass each request to itself forever.
     if remote.hayloft_bucket_id().await? == Some(bucket.id().to_string()) {
-        let reason = "that is this bucket itself: give the address of the old store".to_owned();
+        let reason = "the origin is this bucket itself: give the address of the old store".to_owned();
         return Err(DomainError::InvalidArgument { reason }.into());
     }
     let warnings = probe::warnings(gateway, bucket, &*remote).await?;

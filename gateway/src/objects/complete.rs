@@ -163,8 +163,9 @@ fn checksum_of(
         .collect::<Result<_, _>>()?;
     let value = match kind {
         ChecksumKind::Composite => composite(algorithm, sums.iter().map(|(raw, _)| raw.as_slice())),
-        ChecksumKind::FullObject => combine(algorithm, &sums)
-            .ok_or_else(|| DomainError::Internal(format!("{algorithm:?} does not combine")))?,
+        ChecksumKind::FullObject => combine(algorithm, &sums).ok_or_else(|| {
+            DomainError::Internal(format!("{algorithm:?} checksums of parts cannot be combined"))
+        })?,
     };
     Ok(Checksum { algorithm, kind, value })
 }
@@ -342,7 +343,7 @@ impl Objects {
         }
         match closed.and_then(|row| row.completed) {
             Some(completed) if stamp < Some(completed) => Err(DomainError::outcome_unknown(
-                "an earlier complete of this upload reached too few nodes; its object may still come",
+                "an earlier attempt to complete this upload reached too few nodes, and may still take effect",
             )),
             _ => Err(target.missing()),
         }

@@ -223,9 +223,9 @@ pub(super) fn token_of(position: &[u8]) -> String {
 
 pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
     use base64::Engine as _;
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token).map_err(|_| DomainError::InvalidArgument {
-        reason: "the continuation token is not one of ours".into(),
-    })
+    base64::engine::general_purpose::URL_SAFE_NO_PAD
+        .decode(token)
+        .map_err(|_| DomainError::InvalidArgument { reason: "the continuation token is invalid".into() })
 }
 
 impl Objects {
@@ -349,7 +349,11 @@ impl Objects {
             cursor.buffer.extend(page.items);
             match page.next {
                 Some(next) if next > cursor.from => cursor.from = next,
-                Some(_) => return Err(DomainError::Internal("a listing came to a standstill".into())),
+                Some(_) => {
+                    return Err(DomainError::Internal(
+                        "a storage node returned a listing page that does not advance".into(),
+                    ));
+                }
                 None => cursor.done = true,
             }
             Ok(())

@@ -87,7 +87,8 @@ impl Objects {
     /// continue.
     pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
-            let reason = "The bucket keeps no versions: there is nothing to go back to.";
+            let reason =
+                "The bucket cannot be restored to an earlier time, because its versioning is not enabled.";
             return Err(DomainError::BucketState { reason });
         }
         let start = restore.after.clone().map_or(VersionStart::Beginning, VersionStart::AfterKey);

@@ -56,7 +56,7 @@ impl Objects {
             ListStart::Beginning => VersionStart::Beginning,
             ListStart::After(name) => behind(name),
             ListStart::Token(token) => {
-                let reason = "the continuation token is not one of ours".to_owned();
+                let reason = "the continuation token is invalid".to_owned();
                 let name = String::from_utf8(position_of(&token)?);
                 behind(name.map_err(|_| DomainError::InvalidArgument { reason })?)
             }

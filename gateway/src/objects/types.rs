@@ -93,7 +93,7 @@ pub struct ObjectHead {
 
 impl ObjectHead {
     pub(crate) fn detail(&self) -> Result<&ObjectDetail, DomainError> {
-        let missing = || DomainError::Internal("a row without its detail".into());
+        let missing = || DomainError::Internal("an object row was read without its detail".into());
         self.version.detail.as_deref().ok_or_else(missing)
     }
 

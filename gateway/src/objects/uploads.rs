@@ -56,7 +56,9 @@ impl Objects {
         if let Some((algorithm, ChecksumKind::FullObject)) = create.checksum
             && !combines(algorithm)
         {
-            let reason = format!("{algorithm:?} of parts can't be combined to one of the full object");
+            let reason = format!(
+                "{algorithm:?} does not support the checksum type FULL_OBJECT: use COMPOSITE or a CRC algorithm"
+            );
             return Err(DomainError::InvalidArgument { reason });
         }
         // Check the quota now, so that the client does not upload parts that cannot become an object.

@@ -152,7 +152,7 @@ impl Overlay {
         if done.is_err()
             && let Err(error) = self.objects.abort_upload(&target).await
         {
-            tracing::warn!(key, %error, "the parts of a failed fetch remain as an unfinished upload");
+            tracing::warn!(key, %error, "cannot abort the multipart upload of a failed fetch; its parts use space until it is aborted");
         }
         done
     }
@@ -168,6 +168,6 @@ pub(super) async fn open_range(
     let download = origin.remote.open(key, None, Some(range.clone())).await?;
     let download = download.filter(|found| found.range == range && found.about.head.version.etag == etag);
     let changed =
-        || unexpected(format!("{key} changed during its download, or another range of it was sent"));
+        || unexpected(format!("{key} changed during its download, or the store returned the wrong range"));
     download.map(|download| download.body).ok_or_else(changed)
 }

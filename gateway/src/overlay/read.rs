@@ -115,7 +115,7 @@ impl Overlay {
             let fetched = overlay.fetch_claimed(&bucket, &origin, &key).await;
             drop((claim, permit));
             if let Err(error) = fetched {
-                tracing::debug!(key, %error, "an object that a client read in part could not be fetched");
+                tracing::debug!(key, %error, "background fetch from the origin failed after a ranged read");
             }
         });
     }
@@ -168,7 +168,7 @@ impl ReadThrough {
             let (stored, ()) = tokio::join!(overlay.store(&bucket, &origin, &key, &about, content), pump);
             drop(claim);
             if let Err(error) = stored {
-                tracing::debug!(key, %error, "an object was passed to a client, but not stored");
+                tracing::debug!(key, %error, "an object was served from the origin, but could not be stored locally");
             }
         });
         stream::poll_fn(move |cx| for_client.poll_recv(cx)).boxed()

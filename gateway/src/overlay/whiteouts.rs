@@ -30,7 +30,9 @@ fn domain(error: ItemError) -> DomainError {
     match error {
         ItemError::Domain(error) => error,
         ItemError::KeyLength { len, .. } => DomainError::KeyLength { len },
-        other => DomainError::Internal(format!("the record of deleted keys: {other}")),
+        other => DomainError::Internal(format!(
+            "cannot access the record of keys deleted during the migration: {other}"
+        )),
     }
 }
 

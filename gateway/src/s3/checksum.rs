@@ -191,7 +191,7 @@ fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<Che
         return Err(S3Error::argument(
             "x-amz-trailer",
             &text,
-            "x-amz-trailer needs an x-amz-content-sha256 of a streaming kind with trailers.",
+            "x-amz-trailer requires an x-amz-content-sha256 of the form STREAMING-*-TRAILER.",
         ));
     }
     let algorithm = by_header(&text);

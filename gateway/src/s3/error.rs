@@ -278,13 +278,16 @@ impl From<DomainError> for S3Error {
                 Self::new(Code::SlowDown, format!("Please reduce your request rate: {text}."))
             }
             D::Unavailable { detail, is_unknown } => {
-                // Which nodes, and why, is nothing for clients; the request's id leads to it.
-                tracing::warn!(detail, "not enough storage nodes answer");
-                let end = if is_unknown { LOOK_FIRST } else { "Please try again." };
-                Self::new(Code::ServiceUnavailable, format!("Not enough storage nodes answer. {end}"))
+                // The detail names nodes, so it is only logged. The request id links the response to the log line.
+                tracing::warn!(detail, "request failed: not enough storage nodes are responding");
+                let end = if is_unknown { OUTCOME_UNKNOWN } else { "Please try again." };
+                Self::new(Code::ServiceUnavailable, format!("Not enough storage nodes are responding. {end}"))
             }
             D::NoSpace { detail } => {
-                tracing::warn!(detail, "the storage nodes have no space left");
+                tracing::warn!(
+                    detail,
+                    "request failed: the storage nodes have no space left; add capacity or delete data"
+                );
                 Self::new(Code::InsufficientStorage, "The storage nodes have no space left.")
             }
             D::Overtaken => Self::new(Code::ServiceUnavailable, text),
@@ -306,8 +309,9 @@ impl From<DomainError> for S3Error {
     }
 }
 
-/// What is said when it can't be told whether a write was carried out.
-const LOOK_FIRST: &str = "It is not known whether this was carried out: look before you repeat it.";
+/// The advice for a write whose outcome is unknown.
+const OUTCOME_UNKNOWN: &str =
+    "It is not known whether the write took effect: check the current state before you retry.";
 
 /// 412 for the condition `name`.
 pub(super) fn precondition_failed(name: &str) -> S3Error {

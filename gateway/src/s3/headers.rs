@@ -126,7 +126,7 @@ pub fn to_answer(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) 
         let given = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
         let Some((parameter, text)) = given else { continue };
         let value = HeaderValue::from_bytes(text.as_bytes())
-            .map_err(|_| S3Error::argument(parameter, text, "The value can't stand in a header."))?;
+            .map_err(|_| S3Error::argument(parameter, text, "The value is not valid in an HTTP header."))?;
         out.insert(HeaderName::from_static(name), value);
     }
     Ok(())

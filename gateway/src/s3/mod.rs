@@ -211,7 +211,7 @@ fn is_of_body(parameter: &str) -> bool {
 /// Puts the parameters of a presigned URL that stand for headers among the headers.
 fn hoist(parameters: &[(String, String)], headers: &mut HeaderMap) -> S3Result<()> {
     for (name, value) in parameters.iter().filter(|(name, _)| !is_of_body(name)) {
-        let invalid = || S3Error::argument(name, value, "The parameter can't stand for a header.");
+        let invalid = || S3Error::argument(name, value, "The query parameter is not a valid HTTP header.");
         let header = HeaderName::try_from(name).map_err(|_| invalid())?;
         let content = HeaderValue::from_bytes(value.as_bytes()).map_err(|_| invalid())?;
         match headers.get(&header) {

@@ -70,7 +70,11 @@ pub(super) fn read_retention(bytes: &[u8], now_ms: u64) -> S3Result<Lock> {
     let retention = match (body.mode, body.retain_until_date) {
         (None, None) => None,
         (Some(mode), Some(date)) => Some(Retention { mode, until_ms: until(&date, now_ms)? }),
-        _ => return Err(S3Error::malformed_xml("a Retention has a Mode and a RetainUntilDate, or neither")),
+        _ => {
+            return Err(S3Error::malformed_xml(
+                "Retention must have both Mode and RetainUntilDate, or neither",
+            ));
+        }
     };
     Ok(Lock { retention, legal_hold: None })
 }

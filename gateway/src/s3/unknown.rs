@@ -105,7 +105,7 @@ impl Unknown {
         let label = if is_new && (seen.len() >= MAX_NAMES || name.len() > LONGEST) { "other" } else { name };
         if is_new && label == name {
             seen.insert(name.to_owned());
-            tracing::info!(name, "requests carry a header or parameter that means nothing here: ignored");
+            tracing::info!(name, "ignoring an unknown request header or query parameter");
         }
         drop(seen);
         if let Some(metrics) = &self.metrics {

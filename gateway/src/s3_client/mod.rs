@@ -281,7 +281,7 @@ impl RemoteBucket for S3Bucket {
         }
         if reply.is_denied() {
             return Err(unexpected(
-                "the key may not ask whether the bucket has versions: it needs s3:GetBucketVersioning",
+                "the key may not read the bucket's versioning state: it needs s3:GetBucketVersioning",
             ));
         }
         reply::keeps_versions(&self.http.success(reply)?.body)

@@ -45,10 +45,10 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     let (bytes, size) = match (range, length) {
         (Some(range), _) => range,
         (None, Some(size)) => (0..size, size),
-        (None, None) => return Err(unexpected("it does not say how large an object is")),
+        (None, None) => return Err(unexpected("its response lacks the object's size")),
     };
     let etag = text(headers, "etag").map(etag_of).filter(|etag| !etag.is_empty());
-    let etag = etag.ok_or_else(|| unexpected("it gives no ETag"))?;
+    let etag = etag.ok_or_else(|| unexpected("its response lacks an ETag"))?;
     let modified = text(headers, header::LAST_MODIFIED.as_str()).and_then(date::parse_http);
     let mut metadata = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
     metadata.set_lock(lock(headers)?);
@@ -143,7 +143,7 @@ pub(super) fn message(xml: &[u8]) -> String {
 
 /// A text in an element of a list.
 fn name_in(root: &Element, element: &Element, field: &str) -> Result<String, DomainError> {
-    let name = element.child_text(field).ok_or_else(|| unexpected(format!("its list lacks a {field}")))?;
+    let name = element.child_text(field).ok_or_else(|| unexpected(format!("its listing lacks a {field}")))?;
     let is_encoded = root.child_text("EncodingType") == Some("url");
     if is_encoded { percent::decode(name, true).map_err(unexpected) } else { Ok(name.to_owned()) }
 }
@@ -151,7 +151,7 @@ fn name_in(root: &Element, element: &Element, field: &str) -> Result<String, Dom
 /// What a list says of an object or of a version.
 fn listed(element: &Element) -> Result<ObjectVersion, DomainError> {
     let size = element.child_text("Size").and_then(|size| size.trim().parse().ok());
-    let size = size.ok_or_else(|| unexpected("its list lacks a Size"))?;
+    let size = size.ok_or_else(|| unexpected("its listing lacks a Size"))?;
     Ok(version(modified(element), size, etag_of(element.child_text("ETag").unwrap_or_default().trim())))
 }
 
@@ -226,12 +226,12 @@ pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
 
 pub(super) fn upload_id(xml: &[u8]) -> Result<String, DomainError> {
     let root = document(xml, "InitiateMultipartUploadResult")?;
-    root.child_text("UploadId").map(str::to_owned).ok_or_else(|| unexpected("it gives no UploadId"))
+    root.child_text("UploadId").map(str::to_owned).ok_or_else(|| unexpected("its response lacks an UploadId"))
 }
 
 /// The root element of a well-formed document.
 fn root(xml: &[u8]) -> Result<Element, DomainError> {
-    parse(xml).map_err(|e| unexpected(format!("its XML is not understood: {e}")))
+    parse(xml).map_err(|e| unexpected(format!("its response is not valid XML: {e}")))
 }
 
 pub(super) fn has_object_lock(xml: &[u8]) -> Result<bool, DomainError> {

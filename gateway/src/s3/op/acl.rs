@@ -91,7 +91,7 @@ fn no_such_id(id: &str) -> S3Error {
 
 fn of_grants(owner: &str, grants: Vec<Grant>) -> S3Result<AccessList> {
     if grants.len() > MAX_GRANTS {
-        let text = format!("The list has {} grants; there may be {MAX_GRANTS}.", grants.len());
+        let text = format!("The ACL has {} grants; the limit is {MAX_GRANTS}.", grants.len());
         return Err(S3Error::new(Code::MalformedACLError, text));
     }
     Ok(AccessList::of_grants(owner, grants))
@@ -110,12 +110,12 @@ fn of_document(bytes: &[u8], owner: &str) -> S3Result<AccessList> {
         let grantee = entry.children.iter().find(|child| child.name == "Grantee");
         let text = |name: &str| grantee.and_then(|grantee: &Element| grantee.child_text(name)).map(str::trim);
         let gives = entry.child_text("Permission").map(str::trim).and_then(Permission::named);
-        let gives = gives.ok_or_else(|| malformed("A Grant has no known Permission."))?;
+        let gives = gives.ok_or_else(|| malformed("A Grant has a missing or unknown Permission."))?;
         let to = match (text("ID"), text("URI"), text("EmailAddress")) {
             (Some(id), None, None) => grantee_of("id", id)?,
             (None, Some(uri), None) => grantee_of("uri", uri)?,
             (None, None, Some(address)) => grantee_of("emailaddress", address)?,
-            _ => return Err(malformed("A Grant has no Grantee, or several.")),
+            _ => return Err(malformed("Each Grant must have exactly one Grantee.")),
         };
         grants.push(Grant { to, gives });
     }

@@ -13,7 +13,7 @@ use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::operation::{DELETE_OBJECT, GET_OBJECT, Level, Operation, Who};
 use crate::s3::request::S3Request;
 use crate::s3::xml::{self, DeletedObject};
-use crate::s3::{S3Config, conceal, object_lock, tags};
+use crate::s3::{S3Config, conceal, object_lock};
 use hayloft_common::policy::MAX_STEPS;
 use hayloft_common::schema::setting::{TagSet, Tagging};
 use http::{HeaderMap, HeaderValue, header};

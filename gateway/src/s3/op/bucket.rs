@@ -6,7 +6,7 @@ use crate::domain::{Bucket, DomainError};
 use crate::http::date;
 use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
-use crate::s3::xml::{self, XmlWriter};
+use crate::s3::xml::XmlWriter;
 use hayloft_common::capability::Capability;
 use hayloft_common::schema::setting::{
     AccessList, Acl, ObjectOwnership, OwnershipControls, Setting, Tagging, encode,

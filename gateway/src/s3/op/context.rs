@@ -109,7 +109,7 @@ pub(super) fn only_new(running: Running) -> Running {
 
 /// For who may write new names only.
 fn not_new() -> S3Error {
-    let text = "Access Denied: you may write new names only, and there is an object of this name.";
+    let text = "Access Denied: you may only create new objects, and this key already exists.";
     S3Error::new(Code::AccessDenied, text)
 }
 

@@ -117,7 +117,7 @@ pub(in crate::s3) async fn put_retention(cx: Context, bucket: Arc<Bucket>) -> S3
     let change = |metadata: &mut ObjectMetadata| {
         let lock = metadata.lock();
         if !lock.allows_retention(next, now_ms, bypass) {
-            let why = "its retention can be made longer only".to_owned();
+            let why = "its retention can only be extended".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }
         metadata.set_lock(Lock { retention: next, ..lock });
@@ -141,7 +141,7 @@ pub(in crate::s3) async fn put_hold(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     let change = |metadata: &mut ObjectMetadata| {
         let lock = metadata.lock();
         if lock.legal_hold == Some(true) && !hold && !may_end {
-            let why = "only the bucket's owner may end its legal hold".to_owned();
+            let why = "only the bucket's owner may remove its legal hold".to_owned();
             return Err(DomainError::Locked { key: key.to_owned(), why });
         }
         metadata.set_lock(Lock { legal_hold: Some(hold), ..lock });

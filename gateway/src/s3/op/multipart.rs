@@ -199,7 +199,9 @@ async fn check_upload(
         listing => listing?.upload.checksum,
     };
     let mismatch = |code, what: &str| {
-        let text = format!("The upload was created using another checksum {what} than the complete request.");
+        let text = format!(
+            "The checksum {what} in this request differs from the one that the upload was created with."
+        );
         Err(S3Error::new(code, text))
     };
     if kind.is_some() && kind != found.map(|f| f.1) {

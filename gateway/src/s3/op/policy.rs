@@ -30,7 +30,7 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
 pub(in crate::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let body = cx.read_xml(MAX_POLICY + 1, false).await?;
     let text = String::from_utf8(body).map_err(|_| {
-        S3Error::new(Code::MalformedPolicy, "the policy: it is not UTF-8; save it in that encoding")
+        S3Error::new(Code::MalformedPolicy, "The policy is not valid UTF-8. Save it in that encoding.")
     })?;
     let document = BucketPolicy { bucket: bucket.name.clone(), policy: text };
     let policy = document.read().map_err(|error| malformed(&error))?;

@@ -72,12 +72,13 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
             }
             None => None,
         };
-        let key =
-            object.child_text("Key").ok_or_else(|| S3Error::malformed_xml("an Object has no single Key"))?;
+        let key = object
+            .child_text("Key")
+            .ok_or_else(|| S3Error::malformed_xml("each Object must have exactly one Key"))?;
         let field = |name: &str| match object.child_text(name).map(str::trim) {
             Some("") => Err(S3Error::malformed_xml(format!("an Object has an empty {name}"))),
             None if object.children.iter().any(|c| c.name == name) => {
-                Err(S3Error::malformed_xml(format!("an Object has no single {name}")))
+                Err(S3Error::malformed_xml(format!("an Object must have at most one {name}")))
             }
             text => Ok(text),
         };
@@ -111,7 +112,7 @@ fn completed_part(part: &Element) -> S3Result<CompletedPart> {
     let field = |name: &str| {
         part.child_text(name)
             .map(str::trim)
-            .ok_or_else(|| S3Error::malformed_xml(format!("a Part has no single {name}")))
+            .ok_or_else(|| S3Error::malformed_xml(format!("each Part must have exactly one {name}")))
     };
     let number =
         field("PartNumber")?.parse().map_err(|_| S3Error::malformed_xml("a PartNumber is not a number"))?;

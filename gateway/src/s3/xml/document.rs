@@ -119,7 +119,7 @@ macro_rules! parsed {
     ($($method:ident $visit:ident $type:ty, $what:literal;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             let text = self.text()?.trim();
-            let wrong = |_| Error::custom(format_args!("`{text}` is no {}", $what));
+            let wrong = |_| Error::custom(format_args!("`{text}` is not a valid {}", $what));
             visitor.$visit(text.parse::<$type>().map_err(wrong)?)
         }
     )*};
@@ -151,7 +151,7 @@ impl<'de> Deserializer<'de> for Same<'de> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let element = self.one()?;
         if !element.text.trim().is_empty() {
-            return Err(Error::custom(format_args!("there is text in {} beside elements", element.name)));
+            return Err(Error::custom(format_args!("{} contains both text and elements", element.name)));
         }
         visitor.visit_map(Fields { left: element.children.iter().collect(), value: Same(Vec::new()) })
     }
@@ -176,7 +176,7 @@ impl<'de> Deserializer<'de> for Same<'de> {
     }
 
     parsed! {
-        deserialize_bool visit_bool bool, "truth value";
+        deserialize_bool visit_bool bool, "boolean";
         deserialize_u8 visit_u8 u8, "number";
         deserialize_u16 visit_u16 u16, "number";
         deserialize_u32 visit_u32 u32, "number";

@@ -59,7 +59,7 @@ pub fn parse(bytes: &[u8]) -> Result<Element, XmlError> {
             Event::Start(start) => {
                 count += 1;
                 if count > MAX_ELEMENTS || stack.len() >= MAX_DEPTH {
-                    return Err(XmlError::Rule("it has too many or too deep elements"));
+                    return Err(XmlError::Rule("it has too many elements, or they are nested too deeply"));
                 }
                 stack.push(Element { name: local_name(start.name()), ..Element::default() });
             }
@@ -73,7 +73,8 @@ pub fn parse(bytes: &[u8]) -> Result<Element, XmlError> {
             }
             Event::End(_) => {
                 // The reader checks that names match.
-                let element = stack.pop().ok_or(XmlError::Rule("an element ends that did not begin"))?;
+                let element =
+                    stack.pop().ok_or(XmlError::Rule("it has a closing tag without an opening tag"))?;
                 attach(&mut stack, &mut root, element);
             }
             Event::Text(piece) => add_text(&mut stack, &piece.xml10_content())?,
