@@ -105,7 +105,7 @@ pub enum DomainError {
     )]
     Conflict,
     /// No quorum responded. A write may have taken effect, or may still.
-    #[error("not enough storage nodes are responding: {detail}")]
+    #[error("too few storage nodes are responding: {detail}")]
     Unavailable {
         detail: String,
         /// A write was sent, and its outcome is unknown.

@@ -279,15 +279,12 @@ impl From<DomainError> for S3Error {
             }
             D::Unavailable { detail, is_unknown } => {
                 // The detail names nodes, so it is only logged. The request id links the response to the log line.
-                tracing::warn!(detail, "request failed: not enough storage nodes are responding");
+                tracing::warn!(detail, "request failed: too few storage nodes are responding");
                 let end = if is_unknown { OUTCOME_UNKNOWN } else { "Please try again." };
-                Self::new(Code::ServiceUnavailable, format!("Not enough storage nodes are responding. {end}"))
+                Self::new(Code::ServiceUnavailable, format!("Too few storage nodes are responding. {end}"))
             }
             D::NoSpace { detail } => {
-                tracing::warn!(
-                    detail,
-                    "request failed: the storage nodes have no space left; add capacity or delete data"
-                );
+                tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
                 Self::new(Code::InsufficientStorage, "The storage nodes have no space left.")
             }
             D::Overtaken => Self::new(Code::ServiceUnavailable, text),
