@@ -21,7 +21,7 @@ use crate::s3::op::answer_read;
 use crate::s3::operation::GET_OBJECT;
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
-use hayloft_common::schema::setting::{Elsewhere, Protocol, Website};
+use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ struct Visit<'a> {
 
 /// What a visitor gets instead of a page.
 enum Detour {
-    Redirect(Elsewhere),
+    Redirect(RedirectTarget),
     /// A `Location` as it is.
     Location(StatusCode, String),
     Error(S3Error),
@@ -126,9 +126,8 @@ impl Visit<'_> {
         let key = self.site.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
-                let redirect = open.head.headers().iter().find(|(name, _)| name == REDIRECT);
-                if let Some((_, to)) = redirect {
-                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.clone()));
+                if let Some(to) = open.head.metadata().header(REDIRECT) {
+                    return Err(Detour::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
                 }
                 Ok(response(&self.parts.headers, open, &permit)?)
             }
@@ -164,7 +163,7 @@ impl Visit<'_> {
             Err(DomainError::NoSuchKey { .. }) => return Err(refusal(permit.denied())),
             Err(error) => return Err(conceal::error(&permit, error.into())),
         };
-        permit.check_object(open.head.headers()).map_err(refusal)?;
+        permit.check_object(open.head.metadata()).map_err(refusal)?;
         Ok((open, permit))
     }
 
@@ -194,7 +193,7 @@ fn response(asked: &HeaderMap, open: OpenObject, permit: &Permit) -> Result<Resp
     Ok(response)
 }
 
-fn redirect(visit: &Visit<'_>, to: &Elsewhere) -> Response<ResponseBody> {
+fn redirect(visit: &Visit<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     let protocol = match to.protocol {
         Some(Protocol::Https) => "https",
         None if visit.info.tls => "https",

@@ -259,7 +259,7 @@ async fn what_many_do_at_once_fits_together() {
                 }
                 _ => {
                     let changed =
-                        gateway.objects.change_headers(&bucket, "k", Some(name), |_| Ok(())).await.map(drop);
+                        gateway.objects.update_metadata(&bucket, "k", Some(name), |_| Ok(())).await.map(drop);
                     let is_no_object = |e: &DomainError| {
                         matches!(e, DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. })
                     };
@@ -314,7 +314,7 @@ async fn an_upload_that_began_before_versioning_keeps_what_it_replaces() {
 async fn nodes_keep_a_version_null_that_no_gateway_expects() {
     let store = Arc::new(Replicas::new(3, 6));
     let (unaware, gateway, bucket) = (gateway(&store), gateway(&store), bucket(1));
-    unaware.control.keeps(bucket.id()).await.unwrap();
+    unaware.control.versioning_mode(bucket.id()).await.unwrap();
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     for key in ["deleted", "replaced"] {
         assert_eq!(put(&unaware, &bucket, key, b"old").await.unwrap().version, VersionName::Null);
@@ -332,7 +332,7 @@ async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
     let mut governed = put_of(&bucket, "k", Some(1));
     let retention =
         Retention { mode: RetentionMode::Governance, until_ms: Env::real().wall_millis() + 600_000 };
-    Lock { retention: Some(retention), legal_hold: None }.set(&mut governed.headers);
+    governed.metadata.set_lock(Lock { retention: Some(retention), legal_hold: None });
     let version = gateway.objects.put(governed, body_of(b"x", 1)).await.unwrap().version;
     let began = tokio::time::Instant::now();
     gateway.objects.remove(&bucket, Deletion { bypass: true, ..deletion("k", Some(version)) }).await.unwrap();
@@ -373,6 +373,22 @@ async fn objects_become_what_they_were() {
         assert_eq!(get(&gateway, &bucket, key).await.unwrap(), noise(3000, 1), "{key}");
     }
     assert!(get(&gateway, &bucket, "later").await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_counts_only_the_removals_that_it_made() {
+    let store = Arc::new(Replicas::new(3, 9));
+    let (gateway, bucket) = (gateway(&store), bucket(2));
+    keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+    for n in 0..40 {
+        put(&gateway, &bucket, &n.to_string(), b"x").await.unwrap();
+    }
+    // Both restores list the same objects, and each object is removed by only one of them.
+    let request = Restore { at_ms: 0, exact: true, ..Restore::default() };
+    let restore = || gateway.objects.restore(&bucket, &request);
+    let (first, second) = tokio::try_join!(restore(), restore()).unwrap();
+    let markers = list(&gateway, &bucket, 100).await.iter().filter(|entry| entry.version.is_marker()).count();
+    assert_eq!((first.removed + second.removed, markers), (40, 40));
 }
 
 #[tokio::test]

@@ -1,8 +1,10 @@
-//! Objects: one row per key and version slot, and the block lists too long for it.
+//! Objects: one row per key and version slot, and manifest rows for block lists that are too long for it.
 //!
-//! Format 1. The object is a last-writer-wins register; kept versions ([`super::version`]) have rows of their own behind it.
-//! The detail (headers, inline data, block list) is stored apart, so that a listing reads short rows.
+//! Format 1. The current object is a last-writer-wins register. Retained versions ([`super::version`]) have their own rows after it.
+//! The detail (metadata, inline data, block list) is stored separately, so that listings read short rows.
 
+use super::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
+use super::metadata::ObjectMetadata;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::{self, CodecError, Format};
 use crate::crdt::wins;
@@ -11,9 +13,6 @@ use crate::id::{BucketId, VersionId};
 use crate::limits;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
-
-/// Content headers and user metadata (`x-amz-meta-…`), names in lower case, in the order given.
-pub type Headers = Vec<(String, String)>;
 
 /// The partition key of one index shard of a bucket: objects, uploads and parts live under it.
 pub fn index_partition_key(bucket: &BucketId, shard: u16) -> Vec<u8> {
@@ -67,7 +66,7 @@ pub struct ObjectVersion {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectDetail {
-    pub headers: Headers,
+    pub metadata: ObjectMetadata,
     pub checksum: Option<Checksum>,
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
@@ -77,7 +76,7 @@ pub struct ObjectDetail {
 /// Where the bytes are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectData {
-    /// Here.
+    /// In the row itself.
     Inline(#[serde(with = "serde_bytes")] Vec<u8>),
     /// In these blocks, in order; at most [`limits::MAX_ROW_BLOCKS`].
     Blocks(Vec<BlockEntry>),
@@ -103,32 +102,6 @@ pub struct PartEntry {
     pub checksum: Option<serde_bytes::ByteBuf>,
 }
 
-/// The checksums S3 knows besides the ETag.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChecksumAlgorithm {
-    Crc32,
-    Crc32c,
-    Crc64Nvme,
-    Sha1,
-    Sha256,
-}
-
-/// Over all bytes, or over the checksums of the parts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChecksumKind {
-    FullObject,
-    Composite,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checksum {
-    pub algorithm: ChecksumAlgorithm,
-    pub kind: ChecksumKind,
-    /// The raw digest.
-    #[serde(with = "serde_bytes")]
-    pub value: Vec<u8>,
-}
-
 impl Format for ObjectDetail {
     const NAME: &'static str = "object detail";
 }
@@ -146,7 +119,7 @@ impl ObjectRow {
         }
     }
 
-    /// A row of the version that is the object of its key, for all who name no version.
+    /// The row of a key's current object, which requests without a version id read.
     pub fn current(bucket: BucketId, shard: u16, key: String, stamp: Stamp, state: ObjectState) -> Self {
         Self { bucket, shard, key, slot: Slot::Null, stamp, state }
     }

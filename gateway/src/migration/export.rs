@@ -4,17 +4,16 @@
 
 use super::cursor::{Cursor, start};
 use super::origin::setting_of;
-use crate::access::acl_of;
 use crate::domain::{
-    Bucket, Content, DomainError, Gateway, Keeps, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
-    RemoteBucket, Upload,
+    Bucket, Content, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
+    RemoteBucket, Upload, VersioningMode,
 };
 use crate::limits::FAN_OUT;
 use crate::overlay::local::{current, versions_of};
 use crate::overlay::remote::unexpected;
 use futures::stream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use hayloft_common::schema::{Lock, ObjectVersion, setting};
+use hayloft_common::schema::{ObjectVersion, setting};
 use hayloft_proto::admin::{ExportObjects, ExportedObjects, SentObject};
 use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
@@ -101,7 +100,7 @@ pub async fn step(
     let origin = origin.filter(|origin| origin.is_at(&to));
     let export =
         Export { gateway, bucket, other: &*other, origin, delete, dry_run, warnings: Mutex::default() };
-    if gateway.control.keeps(bucket.id()).await? == Keeps::Versions {
+    if gateway.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled {
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
     let done = export.page(Cursor::read(after)).await?;
@@ -124,7 +123,7 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn page(&self, cursor: Cursor<State>) -> Result<ExportedObjects, DomainError> {
-        let Cursor { from, phase: State { phase, mut failures } } = cursor;
+        let Cursor { from, state: State { phase, mut failures } } = cursor;
         let mut done = ExportedObjects::default();
         let next = match phase {
             Phase::Upload { after } => {
@@ -164,7 +163,7 @@ impl Export<'_> {
         let mut here = if origin.is_some_and(|origin| !origin.is_filled) {
             self.gateway.overlay.list(self.bucket, list).await?
         } else {
-            self.gateway.objects.list_nonempty(self.bucket, list).await?
+            self.gateway.objects.list(self.bucket, list).await?
         };
         let mut bytes = 0;
         let last = here.items().position(|entry| {
@@ -227,7 +226,7 @@ impl Export<'_> {
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
             if theirs.is_some()
-                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.headers()).is_some())
+                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.metadata()).is_some())
             {
                 return Err(conflict("copied"));
             }
@@ -284,13 +283,13 @@ impl Export<'_> {
     }
 
     fn note_omissions(&self, head: &ObjectHead) {
-        let lock = Lock::of(head.headers());
+        let lock = head.metadata().lock();
         if lock.retention.is_some() || lock.legal_hold == Some(true) {
             self.warnings
                 .lock()
                 .insert("Some objects have a retention or a legal hold. Those are not exported.");
         }
-        if acl_of(head.headers()) != setting::AccessList::PRIVATE {
+        if head.metadata().acl() != setting::AccessList::PRIVATE {
             self.warnings.lock().insert("Some objects have an ACL. ACLs are not exported.");
         }
     }

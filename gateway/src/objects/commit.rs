@@ -26,14 +26,15 @@ use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::Referred;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::rows::compare_and_set::Repeats;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    BlockOwner, Headers, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry, place_of,
+    BlockOwner, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry,
+    place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -44,13 +45,13 @@ pub(crate) struct NewVersion {
     pub(crate) bucket: Arc<Bucket>,
     pub(crate) key: String,
     pub(crate) version: VersionId,
-    pub(crate) headers: Headers,
+    pub(crate) metadata: ObjectMetadata,
     pub(crate) size: u64,
     pub(crate) etag: String,
     pub(crate) checksum: Option<Checksum>,
     pub(crate) parts: Vec<PartEntry>,
     pub(crate) content: Content,
-    pub(crate) keeps: Keeps,
+    pub(crate) versioning: VersioningMode,
     pub(crate) import: Option<Import>,
 }
 
@@ -79,7 +80,7 @@ struct Prepared<'a> {
     version: ObjectVersion,
     /// The version's stored blocks and the age of their references. `None` for inline data.
     referred: Option<Referred>,
-    keeps: Keeps,
+    versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
 }
 
@@ -111,13 +112,13 @@ impl Objects {
             bucket,
             key,
             version,
-            mut headers,
+            mut metadata,
             size,
             etag,
             checksum,
             parts,
             content,
-            keeps,
+            versioning,
             import,
         } = new;
         let (data, referred, whole) = match content {
@@ -129,8 +130,8 @@ impl Objects {
             Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
             None => (etag, self.rows.env.wall_millis(), None),
         };
-        let stored = checksums::store_in_object(checksum.as_ref(), &mut headers);
-        let detail = ObjectDetail { headers, checksum: stored, parts, data };
+        let stored = checksums::store_in_object(checksum.as_ref(), &mut metadata);
+        let detail = ObjectDetail { metadata, checksum: stored, parts, data };
         let version = ObjectVersion {
             id: version,
             modified_ms,
@@ -141,7 +142,7 @@ impl Objects {
         };
         let owner = owner(&bucket, &key);
         let (bucket, key) = (&*bucket, &*key);
-        let mut prepared = Prepared { bucket, key, owner, version, referred, keeps, guard };
+        let mut prepared = Prepared { bucket, key, owner, version, referred, versioning, guard };
         let mut write = write;
         if let Some(sealed) = whole {
             if self.commit_whole(&prepared, &mut write, &sealed, &others).await? {
@@ -245,13 +246,13 @@ impl Objects {
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        if prepared.keeps == Keeps::Versions && !is_in_place(prepared.version.id, write) {
+        if prepared.versioning == VersioningMode::Enabled && !is_in_place(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
             if let Some(referred) = &mut prepared.referred {
                 self.blocks.adopt_again(prepared.version.id, &prepared.owner, referred).await?;
             }
         }
-        self.displaced(prepared.bucket, prepared.key, prepared.keeps, write.row()).await
+        self.displaced(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
     }
 
     /// Finishes a write that took effect, possibly through an earlier attempt: adopts the version id of that attempt,
@@ -260,16 +261,16 @@ impl Objects {
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
-        tries: &[(Stamp, VersionId)],
+        attempts: &[(Stamp, VersionId)],
     ) -> Result<(), DomainError> {
         // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
         // reuses the token with a different body is not a retry of it, and must not report success.
-        let earlier = write.row().filter(|row| tries.is_empty() && write.written() == Some(row.stamp));
+        let earlier = write.row().filter(|row| attempts.is_empty() && write.written() == Some(row.stamp));
         if earlier.and_then(ObjectRow::live).is_some_and(|stored| stored.etag != prepared.version.etag) {
             return Err(DomainError::Conflict);
         }
-        prepared.version.id = id_written(write, tries).unwrap_or(prepared.version.id);
-        self.end_tries(prepared.bucket, prepared.key, tries, prepared.version.id).await
+        prepared.version.id = id_written(write, attempts).unwrap_or(prepared.version.id);
+        self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await
     }
 
     /// Commits as [`Write::OnTop`] describes. If nodes refuse the plain write, it becomes the first attempt of a
@@ -290,19 +291,19 @@ impl Objects {
         self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
     }
 
-    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `tries`
+    /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `attempts`
     /// has the stamp and version id of each attempt that was sent already.
     async fn commit_if(
         &self,
         prepared: &mut Prepared<'_>,
         mut write: ConditionalWrite,
-        tries: Vec<(Stamp, VersionId)>,
+        attempts: Vec<(Stamp, VersionId)>,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
-        let mut plan = CommitVersion { objects: self, prepared, tries, fresh, others };
+        let mut plan = CommitVersion { objects: self, prepared, attempts, fresh, others };
         match write.run(&mut plan).await? {
-            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.tries).await,
+            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
             Outcome::Aborted(error) => Err(error),
         }
     }
@@ -314,7 +315,7 @@ struct CommitVersion<'a, 'p, F, O> {
     objects: &'a Objects,
     prepared: &'a mut Prepared<'p>,
     /// The stamp and version id of each attempt that some node may hold.
-    tries: Vec<(Stamp, VersionId)>,
+    attempts: Vec<(Stamp, VersionId)>,
     fresh: &'a F,
     others: &'a O,
 }
@@ -329,7 +330,7 @@ where
     async fn before_attempt(&mut self, write: &ConditionalWrite) -> Result<(), DomainError> {
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is spent. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
-        let is_spent = write.was_tried() && !self.prepared.version.id.is_name();
+        let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
         self.objects.usable(self.prepared, is_spent, self.fresh).await
     }
 
@@ -349,12 +350,12 @@ where
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         // If no node can hold an earlier attempt, there is nothing of it to clean up.
         if !write.was_tried() {
-            self.tries.clear();
+            self.attempts.clear();
         }
-        self.tries.push((stamp, version.id));
+        self.attempts.push((stamp, version.id));
         // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
-        if version.id.is_name() && !self.objects.blocks.config.leaves_tries {
-            let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
+        if version.id.is_versioned() && !self.objects.blocks.config.leaves_tries {
+            let slots = self.attempts.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(
                 slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
             );

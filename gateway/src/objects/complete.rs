@@ -20,14 +20,14 @@ use super::import::Import;
 use super::known_parts::KnownPart;
 use super::parts::USUAL_CHECKSUM;
 use super::row::{check_key, owner};
-use super::types::{CompleteUpload, ExpectedChecksum, Initiator, NamedPart, PutDone, UploadRef, VersionName};
+use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
 use super::{Objects, checksums};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{combine, composite, multipart_etag};
 use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
-use crate::control::types::Keeps;
+use crate::control::types::VersioningMode;
 use crate::error::DomainError;
 use crate::rows::all;
 use crate::rows::moment::Moment;
@@ -58,16 +58,12 @@ fn completes(upload: UploadId, version: VersionId) -> bool {
     upload.0[..SHARED] == version.0[..SHARED]
 }
 
-/// The stored header that names the upload of a multipart object in a versioned bucket, where the version id cannot.
-pub(crate) const UPLOAD: &str = "hayloft-upload";
-
 /// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
 /// the right checksum.
 fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<PutDone>, DomainError> {
     let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
-        let mut headers = version.detail.iter().flat_map(|detail| &detail.headers);
-        headers.any(|(name, value)| name == UPLOAD && *value == upload.to_string())
+        version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
     };
     let version = row.and_then(ObjectRow::live);
     let Some(version) = version.filter(|version| completes(upload, version.id) || says_so(version)) else {
@@ -167,8 +163,9 @@ fn checksum_of(
         .collect::<Result<_, _>>()?;
     let value = match kind {
         ChecksumKind::Composite => composite(algorithm, sums.iter().map(|(raw, _)| raw.as_slice())),
-        ChecksumKind::FullObject => combine(algorithm, &sums)
-            .ok_or_else(|| DomainError::Internal(format!("{algorithm:?} does not combine")))?,
+        ChecksumKind::FullObject => combine(algorithm, &sums).ok_or_else(|| {
+            DomainError::Internal(format!("{algorithm:?} checksums of parts cannot be combined"))
+        })?,
     };
     Ok(Checksum { algorithm, kind, value })
 }
@@ -268,8 +265,8 @@ impl Objects {
         let target = &complete.target;
         check_key(&target.key)?;
         let numbers = check_order(&complete.parts)?;
-        let keeps = self.control.keeps(target.bucket.id()).await?;
-        let is_plain = condition.is_none() && keeps == Keeps::Nothing;
+        let versioning = self.control.versioning_mode(target.bucket.id()).await?;
+        let is_plain = condition.is_none() && versioning == VersioningMode::Unversioned;
         let floor = async {
             // A plain write reads the stamp that it must exceed. A conditional write learns it from its prepare.
             let present =
@@ -280,7 +277,7 @@ impl Objects {
             self.stored_parts(target, &numbers),
             self.upload_row(Reading::Plain, target),
             floor,
-            self.begin_if(&target.bucket, &target.key, condition, keeps),
+            self.begin_if(&target.bucket, &target.key, condition, versioning),
             self.refer_known(target, &numbers)
         )?;
         let open = match upload {
@@ -289,26 +286,26 @@ impl Objects {
         };
         let chosen = choose(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
-        let _room = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
+        let _reservation = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
         let early = if early.are_in(&chosen) { early } else { self.nothing_early(target) };
         let version = early.version;
         let referred = self.gather(target, &chosen, &early).await?;
-        let mut headers = open.headers;
-        headers.retain(|(name, _)| name != Initiator::HEADER);
-        if keeps == Keeps::Versions {
-            headers.push((UPLOAD.to_owned(), target.upload.to_string()));
+        let mut metadata = open.metadata;
+        metadata.set_initiator(None);
+        if versioning == VersioningMode::Enabled {
+            metadata.set_completed_upload(target.upload);
         }
         let new = NewVersion {
             bucket: target.bucket.clone(),
             key: target.key.clone(),
             version,
-            headers,
+            metadata,
             size: assembly.size,
             etag: assembly.etag,
             checksum: assembly.checksum,
             parts: assembly.entries,
             content: Content::Blocks(referred),
-            keeps,
+            versioning,
             import,
         };
         let write = conditional.map_or(Write::Plain(floor), |write| Write::If(Box::new(write)));
@@ -346,7 +343,7 @@ impl Objects {
         }
         match closed.and_then(|row| row.completed) {
             Some(completed) if stamp < Some(completed) => Err(DomainError::outcome_unknown(
-                "an earlier complete of this upload reached too few nodes; its object may still come",
+                "an earlier attempt to complete this upload reached too few nodes, and may still take effect",
             )),
             _ => Err(target.missing()),
         }

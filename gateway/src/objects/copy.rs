@@ -6,7 +6,6 @@
 
 use super::Objects;
 use super::commit::NewVersion;
-use super::import::IMPORTED;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
@@ -48,12 +47,12 @@ impl Objects {
         condition: Option<impl Into<Condition> + Send>,
     ) -> Result<PutDone, DomainError> {
         check_key(&copy.key)?;
-        let _room = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
-        let keeps = self.control.keeps(copy.bucket.id()).await?;
+        let _reservation = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
+        let versioning = self.control.versioning_mode(copy.bucket.id()).await?;
         // Generated before the write begins, because the time in a version id must not be later than the write's
         // ballot.
-        let version = self.new_version_in(keeps);
-        let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), keeps);
+        let version = self.new_version_in(versioning);
+        let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), versioning);
         let (write, (content, checksum)) =
             tokio::try_join!(condition, self.copy_content(source, &copy, version))?;
         let from = source.detail()?;
@@ -65,22 +64,22 @@ impl Objects {
                 part.checksum = None;
             }
         }
-        let mut headers = copy.headers.unwrap_or_else(|| from.headers.clone());
-        headers.retain(|(name, _)| name != IMPORTED);
+        let mut metadata = copy.metadata.unwrap_or_else(|| from.metadata.clone());
+        metadata.clear_provenance();
         let new = NewVersion {
             bucket: copy.bucket,
             key: copy.key,
             version,
-            headers,
+            metadata,
             size: source.version.size,
             etag: source.version.etag.clone(),
             checksum,
             parts,
             content,
-            keeps,
+            versioning,
             import: None,
         };
-        self.commit(new, write.into(), || self.new_version_in(keeps), |_| Vec::new()).await
+        self.commit(new, write.into(), || self.new_version_in(versioning), |_| Vec::new()).await
     }
 
     /// Returns the content and checksum of the copy, and adds references for `version` to the source's blocks.

@@ -9,7 +9,7 @@ use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_place, kept_row};
 use super::row::{check_key, object_row, read_object};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -18,7 +18,9 @@ use crate::store::row_bytes;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
+};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
-    let detail = ObjectDetail { headers: Vec::new(), checksum: None, parts: Vec::new(), data };
+    let detail =
+        ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: Vec::new(), data };
     let (etag, detail) = (String::new(), Some(Box::new(detail)));
     ObjectVersion { id, modified_ms, size: 0, etag, checksum: None, detail }
 }
@@ -40,11 +43,11 @@ struct AddMarker<'a> {
     objects: &'a Objects,
     bucket: &'a Bucket,
     key: &'a str,
-    keeps: Keeps,
+    versioning: VersioningMode,
     /// Aborts unless this version is still the current object.
     only: Option<VersionId>,
     /// The stamp and marker id of each attempt that some node may hold.
-    tries: Vec<(Stamp, VersionId)>,
+    attempts: Vec<(Stamp, VersionId)>,
 }
 
 impl AddMarker<'_> {
@@ -58,29 +61,29 @@ impl Plan for AddMarker<'_> {
     type Abort = ();
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
-        let Self { objects, bucket, key, keeps, only, .. } = *self;
+        let Self { objects, bucket, key, versioning, only, .. } = *self;
         let (stamp, current) = (write.stamp(), write.row());
         if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
             return Ok(Step::Abort(()));
         }
-        let displaced = objects.displaced(bucket, key, keeps, current).await?;
+        let displaced = objects.displaced(bucket, key, versioning, current).await?;
         // A retry keeps the marker's id for as long as that id sorts above everything else.
-        let id = match (keeps, self.tries.last()) {
-            (Keeps::Versions, Some((_, id))) if is_in_place(*id, write) => *id,
-            (Keeps::Versions, _) => VersionId::kept(stamp),
+        let id = match (versioning, self.attempts.last()) {
+            (VersioningMode::Enabled, Some((_, id))) if is_in_place(*id, write) => *id,
+            (VersioningMode::Enabled, _) => VersionId::kept(stamp),
             _ => VersionId::kept_null(stamp),
         };
         if !write.was_tried() {
-            self.tries.clear();
+            self.attempts.clear();
         }
-        self.tries.push((stamp, id));
+        self.attempts.push((stamp, id));
         let created =
-            self.tries.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
+            self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
         write.restore_on_abort(
             created.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
         );
         let mut rows = vec![tombstone(bucket, key, stamp)];
-        if keeps == Keeps::Versions {
+        if versioning == VersioningMode::Enabled {
             rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         }
         rows.push(self.marker(id, stamp));
@@ -110,21 +113,23 @@ impl Objects {
     /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
         check_key(&deletion.key)?;
-        let keeps = self.control.keeps(bucket.id()).await?;
-        if let (Keeps::Versions | Keeps::Null, Some(name)) = (keeps, deletion.version) {
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        if let (VersioningMode::Enabled | VersioningMode::Suspended, Some(name)) =
+            (versioning, deletion.version)
+        {
             return self.remove_version(bucket, name, &deletion, VersionKind::Any).await;
         }
         let Deletion { key, version, condition, .. } = deletion;
-        match (keeps, version) {
-            (Keeps::Nothing, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
-            (Keeps::Nothing, _) => {
-                match self.begin_if(bucket, &key, condition, keeps).await? {
+        match (versioning, version) {
+            (VersioningMode::Unversioned, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
+            (VersioningMode::Unversioned, _) => {
+                match self.begin_if(bucket, &key, condition, versioning).await? {
                     Some(write) => write.run_with_row(|stamp| tombstone(bucket, &key, stamp)).await?,
                     None => self.delete_keys(bucket, &[&key]).await?,
                 }
                 Ok(Deleted::default())
             }
-            _ => self.mark_deleted(bucket, &key, condition, keeps, None).await,
+            _ => self.mark_deleted(bucket, &key, condition, versioning, None).await,
         }
     }
 
@@ -135,11 +140,11 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         condition: Option<Condition>,
-        keeps: Keeps,
+        versioning: VersioningMode,
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
         let read = read_object(bucket, key);
-        let mut plan = AddMarker { objects: self, bucket, key, keeps, only, tries: Vec::new() };
+        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
             self.rows.begin_write_if(read, key, condition).await?
         } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
@@ -148,15 +153,15 @@ impl Objects {
             let (stamp, write) = self.rows.write_optimistically(read, key, rows).await?;
             let id = VersionId::kept(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
-            plan.tries.push((stamp, id));
+            plan.attempts.push((stamp, id));
             write
         } else {
             self.rows.begin_write(read, key).await?
         };
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
-        let marker = id_written(&write, &plan.tries);
+        let marker = id_written(&write, &plan.attempts);
         if let Some(id) = marker {
-            self.end_tries(bucket, key, &plan.tries, id).await?;
+            self.delete_other_attempts(bucket, key, &plan.attempts, id).await?;
         }
         Ok(Deleted { marker: marker.map(VersionName::of) })
     }
@@ -176,9 +181,9 @@ impl Objects {
     /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per
     /// shard.
     pub async fn remove_many(&self, bucket: &Bucket, deletions: Vec<Deletion>) -> Vec<DeleteOutcome> {
-        let keeps = self.control.keeps(bucket.id()).await;
+        let versioning = self.control.versioning_mode(bucket.id()).await;
         let is_plain = |deletion: &Deletion| {
-            matches!(keeps, Ok(Keeps::Nothing))
+            matches!(versioning, Ok(VersioningMode::Unversioned))
                 && deletion.condition.is_none()
                 && !matches!(deletion.version, Some(VersionName::Kept(_)))
         };

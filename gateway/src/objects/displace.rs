@@ -6,7 +6,7 @@ use super::row::{object_row, owner, read_object};
 use super::types::{ListRequest, ObjectHead};
 use crate::blocks::read::data_of;
 use crate::control::known::NO_NULL;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
@@ -39,7 +39,7 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
 /// node that missed the lock can still enforce it.
 pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
-    let is_locked = detail.is_some_and(|detail| Lock::of(&detail.headers) != Lock::default());
+    let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
     is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
 }
 
@@ -48,20 +48,20 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let fitted = |stamp| VersionId::kept(stamp);
-    id.is_name() && fitted(write.standing()) < id && id <= fitted(write.stamp())
+    id.is_versioned() && fitted(write.standing()) < id && id <= fitted(write.stamp())
 }
 
-/// The version id under which a write took effect. `tries` has the stamp and id of each of its attempts.
-pub(super) fn id_written(write: &ConditionalWrite, tries: &[(Stamp, VersionId)]) -> Option<VersionId> {
+/// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
+pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId)]) -> Option<VersionId> {
     let Some(stamp) = write.written() else {
         // No accept is known to have succeeded, but the version of one attempt was found as the current object.
         let object = write.row()?.live()?.id;
-        return tries.iter().any(|(_, id)| *id == object).then_some(object);
+        return attempts.iter().any(|(_, id)| *id == object).then_some(object);
     };
-    let of_try = tries.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
+    let of_attempt = attempts.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
     // An earlier request with the same idempotency token may have written the row, possibly through another gateway.
     let before = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
-    of_try.or(before.map(|version| version.id))
+    of_attempt.or(before.map(|version| version.id))
 }
 
 impl Objects {
@@ -80,15 +80,15 @@ impl Objects {
 
     /// Deletes the versions that a write's attempts created, except `id`, the one that took effect. Must be called only
     /// when that outcome is certain, because an attempt that seemed to have failed can still take effect.
-    pub(super) async fn end_tries(
+    pub(super) async fn delete_other_attempts(
         &self,
         bucket: &Bucket,
         key: &str,
-        tries: &[(Stamp, VersionId)],
+        attempts: &[(Stamp, VersionId)],
         id: VersionId,
     ) -> Result<(), DomainError> {
         let mut slots: Vec<Slot> =
-            tries.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
+            attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
         slots.dedup();
         if slots.is_empty() || self.blocks.config.leaves_tries {
@@ -128,15 +128,15 @@ impl Objects {
         &self,
         bucket: &Bucket,
         key: &str,
-        keeps: Keeps,
+        versioning: VersioningMode,
         current: Option<&ObjectRow>,
     ) -> Result<Option<ObjectRow>, DomainError> {
         let row = |state| Some(kept_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
-        match keeps {
-            Keeps::Nothing => Ok(None),
+        match versioning {
+            VersioningMode::Unversioned => Ok(None),
             // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.
-            Keeps::Null => Ok(row(ObjectState::Tombstone)),
-            Keeps::Versions => {
+            VersioningMode::Suspended => Ok(row(ObjectState::Tombstone)),
+            VersioningMode::Enabled => {
                 let is_null =
                     |row: &&ObjectRow| row.live().is_some_and(|version| version.id.slot().is_none());
                 let Some(null) = current.filter(is_null) else { return Ok(None) };

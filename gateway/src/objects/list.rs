@@ -19,7 +19,7 @@
 //! tombstones or the nodes' page limits leave it short.
 
 use super::types::{
-    Initiator, ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
+    ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
 };
 use super::{Objects, checksums};
 use crate::control::types::Bucket;
@@ -223,28 +223,14 @@ pub(super) fn token_of(position: &[u8]) -> String {
 
 pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
     use base64::Engine as _;
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token).map_err(|_| DomainError::InvalidArgument {
-        reason: "the continuation token is not one of ours".into(),
-    })
+    base64::engine::general_purpose::URL_SAFE_NO_PAD
+        .decode(token)
+        .map_err(|_| DomainError::InvalidArgument { reason: "the continuation token is invalid".into() })
 }
 
 impl Objects {
-    /// As [`Objects::list`], but skips the empty pages that a run of tombstones causes, so the last name can serve as a cursor.
-    pub async fn list_nonempty(
-        &self,
-        bucket: &Bucket,
-        mut list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
-        loop {
-            let page = self.list(bucket, list.clone()).await?;
-            match page.next {
-                Some(token) if page.entries.is_empty() => list.start = ListStart::Token(token),
-                _ => return Ok(page),
-            }
-        }
-    }
-
-    /// Lists one page of objects, in the byte order of their keys.
+    /// Lists one page of objects, in the byte order of their keys. A truncated page is never empty, so its last name can serve as a
+    /// cursor.
     pub async fn list(
         &self,
         bucket: &Bucket,
@@ -363,7 +349,11 @@ impl Objects {
             cursor.buffer.extend(page.items);
             match page.next {
                 Some(next) if next > cursor.from => cursor.from = next,
-                Some(_) => return Err(DomainError::Internal("a listing came to a standstill".into())),
+                Some(_) => {
+                    return Err(DomainError::Internal(
+                        "a storage node returned a listing page that does not advance".into(),
+                    ));
+                }
                 None => cursor.done = true,
             }
             Ok(())
@@ -512,12 +502,12 @@ fn next_cursor<R>(cursors: &mut [Cursor<R>]) -> Option<&mut Cursor<R>> {
 
 pub(crate) fn upload_entry(row: &UploadRow) -> Option<UploadEntry> {
     match &row.state {
-        UploadState::Open { checksum, headers } => Some(UploadEntry {
+        UploadState::Open { checksum, metadata } => Some(UploadEntry {
             key: row.key.clone(),
             upload: row.upload,
             created_ms: row.created_ms,
-            checksum: checksums::of_upload(*checksum, headers),
-            initiator: Initiator::of(headers),
+            checksum: checksums::of_upload(*checksum, metadata),
+            initiator: metadata.initiator(),
         }),
         UploadState::Closed => None,
     }

@@ -4,17 +4,16 @@
 //! version changes, so a restore can itself be undone.
 
 use super::Objects;
-use super::import::IMPORTED;
 use super::types::{
     CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
 };
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::{Headers, Lock, Quotas};
+use hayloft_common::schema::{Lock, ObjectMetadata, Quotas};
 use std::sync::Arc;
 
 /// A key's latest version, and the version that was the latest at the requested time.
@@ -28,7 +27,7 @@ pub(super) struct Key {
 enum Change {
     PutBack(VersionName),
     /// The current version has the same bytes, but may have other metadata, tags or ACL. Listings do not show these.
-    PutBackIfHeadersDiffer(VersionName),
+    PutBackIfMetadataDiffers(VersionName),
     Remove(VersionId),
 }
 
@@ -39,12 +38,12 @@ enum Outcome {
     Unchanged,
 }
 
-/// The headers that a restore brings back. A lock belongs to the version on which it was set.
-fn restorable(head: &ObjectHead) -> Headers {
-    let mut headers = head.headers().to_vec();
-    Lock::default().set(&mut headers);
-    headers.retain(|(name, _)| name != IMPORTED);
-    headers
+/// The metadata that a restore brings back. A lock belongs to the version on which it was set.
+fn restorable(head: &ObjectHead) -> ObjectMetadata {
+    let mut metadata = head.metadata().clone();
+    metadata.set_lock(Lock::default());
+    metadata.clear_provenance();
+    metadata
 }
 
 impl Key {
@@ -76,7 +75,7 @@ impl Key {
                 if (&old.etag, old.size) != (&new.etag, new.size) {
                     return Some(Change::PutBack(then.name));
                 }
-                (then.name != self.now.name).then_some(Change::PutBackIfHeadersDiffer(then.name))
+                (then.name != self.now.name).then_some(Change::PutBackIfMetadataDiffers(then.name))
             }
             None => (exact && !self.now.version.is_marker()).then_some(Change::Remove(self.now.version.id)),
         }
@@ -87,8 +86,9 @@ impl Objects {
     /// Restores one batch of the objects under a prefix, from a listing of 1,000 versions or more, and returns where to
     /// continue.
     pub async fn restore(&self, bucket: &Arc<Bucket>, restore: &Restore) -> Result<Restored, DomainError> {
-        if self.control.keeps(bucket.id()).await? != Keeps::Versions {
-            let reason = "The bucket keeps no versions: there is nothing to go back to.";
+        if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
+            let reason =
+                "The bucket cannot be restored to an earlier time, because its versioning is not enabled.";
             return Err(DomainError::BucketState { reason });
         }
         let start = restore.after.clone().map_or(VersionStart::Beginning, VersionStart::AfterKey);
@@ -168,30 +168,27 @@ impl Objects {
         let name = match change {
             Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
-                let keeps = self.control.keeps(bucket.id()).await?;
-                self.mark_deleted(bucket, &key, None, keeps, Some(version)).await?;
-                return Ok(Outcome::Removed);
+                let versioning = self.control.versioning_mode(bucket.id()).await?;
+                let deleted = self.mark_deleted(bucket, &key, None, versioning, Some(version)).await?;
+                // No marker is written if the object was replaced or deleted after it was listed.
+                return Ok(if deleted.marker.is_some() { Outcome::Removed } else { Outcome::Unchanged });
             }
             Change::PutBack(_) if dry_run => return Ok(Outcome::Restored),
-            Change::PutBack(name) | Change::PutBackIfHeadersDiffer(name) => name,
+            Change::PutBack(name) | Change::PutBackIfMetadataDiffers(name) => name,
         };
         let Some(source) = self.listed_version(bucket, &key, name).await? else {
             return Ok(Outcome::Unchanged);
         };
-        let headers = restorable(&source);
-        if matches!(change, Change::PutBackIfHeadersDiffer(_))
+        let metadata = restorable(&source);
+        if matches!(change, Change::PutBackIfMetadataDiffers(_))
             && let Some(current) = self.listed_version(bucket, &key, now.name).await?
+            && metadata.is_equivalent(&restorable(&current))
         {
-            let (mut old, mut new) = (headers.clone(), restorable(&current));
-            old.sort();
-            new.sort();
-            if old == new {
-                return Ok(Outcome::Unchanged);
-            }
+            return Ok(Outcome::Unchanged);
         }
         if !dry_run {
             let bucket = bucket.clone();
-            self.copy(&source, CopyObject { bucket, key, headers: Some(headers), checksum: None }).await?;
+            self.copy(&source, CopyObject { bucket, key, metadata: Some(metadata), checksum: None }).await?;
         }
         Ok(Outcome::Restored)
     }

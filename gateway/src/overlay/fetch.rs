@@ -115,10 +115,10 @@ impl Overlay {
         about: &RemoteHead,
         content: Content,
     ) -> Result<(), DomainError> {
-        let headers = self.headers_for_import(bucket, origin, key, None, about).await?;
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
         let version = &about.head.version;
         let checks = BodyChecks { length: Some(version.size), md5: about.md5, checksum: None };
-        let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), headers, checks };
+        let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), metadata, checks };
         self.objects.import(put, self.import_of(bucket, key, version), body_of(content)).await
     }
 
@@ -130,8 +130,8 @@ impl Overlay {
         key: &str,
         about: &RemoteHead,
     ) -> Result<(), DomainError> {
-        let headers = self.headers_for_import(bucket, origin, key, None, about).await?;
-        let create = CreateUpload { bucket: bucket.clone(), key: key.to_owned(), headers, checksum: None };
+        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
+        let create = CreateUpload { bucket: bucket.clone(), key: key.to_owned(), metadata, checksum: None };
         let upload = self.objects.create_upload(create).await?;
         let target = UploadRef { bucket: bucket.clone(), key: key.to_owned(), upload };
         let version = &about.head.version;
@@ -152,7 +152,7 @@ impl Overlay {
         if done.is_err()
             && let Err(error) = self.objects.abort_upload(&target).await
         {
-            tracing::warn!(key, %error, "the parts of a failed fetch remain as an unfinished upload");
+            tracing::warn!(key, %error, "cannot abort the multipart upload of a failed fetch; its parts use space until it is aborted");
         }
         done
     }
@@ -168,6 +168,6 @@ pub(super) async fn open_range(
     let download = origin.remote.open(key, None, Some(range.clone())).await?;
     let download = download.filter(|found| found.range == range && found.about.head.version.etag == etag);
     let changed =
-        || unexpected(format!("{key} changed during its download, or another range of it was sent"));
+        || unexpected(format!("{key} changed during its download, or the store returned the wrong range"));
     download.map(|download| download.body).ok_or_else(changed)
 }

@@ -7,7 +7,7 @@ use super::remote::unexpected;
 use super::whiteouts::Fingerprint;
 use super::{Fetched, Origin, Overlay};
 use crate::blocks::body::Body;
-use crate::control::types::{Bucket, Keeps};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::objects::purge::PurgedVersion;
@@ -18,7 +18,7 @@ use crate::objects::types::{
 use crate::rows::precondition::Condition;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockOwner, Headers};
+use hayloft_common::schema::{BlockOwner, ObjectMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -59,15 +59,15 @@ impl Overlay {
         self.objects.complete_upload_if(complete, condition).await
     }
 
-    pub async fn change_headers(
+    pub async fn update_metadata(
         &self,
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         self.copy_up(bucket, key).await?;
-        self.objects.change_headers(bucket, key, name, change).await
+        self.objects.update_metadata(bucket, key, name, change).await
     }
 
     pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
@@ -185,7 +185,7 @@ impl Overlay {
             versions.extend(self.fingerprint(bucket, key, *name).await?);
         }
         // Without versioning, the origin's object is the version `null` even before it arrives.
-        let is_versioned = self.control.keeps(bucket.id()).await? == Keeps::Versions;
+        let is_versioned = self.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled;
         if !versions.is_empty() || (!is_versioned && names.contains(&VersionName::Null)) {
             self.detach(bucket, origin, key).await?;
         }
@@ -214,7 +214,7 @@ impl Overlay {
     /// go with it, so they are imported first.
     async fn detach(&self, bucket: &Bucket, origin: &Origin, key: &str) -> Result<(), DomainError> {
         let now_ms = self.env.wall_millis();
-        if self.control.keeps(bucket.id()).await? != Keeps::Versions {
+        if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             return self.whiteouts.add(bucket.id(), key, now_ms).await;
         }
         // With versioning, the date stays that of the first whiteout: nothing was imported after it.

@@ -1,4 +1,4 @@
-//! The extra checksums of S3: their names, headers and digests, and which one a request asks for.
+//! S3's additional checksums (`x-amz-checksum-*`): their names and encodings, and which one a request asks for.
 
 use super::error::{Code, S3Error, S3Result};
 use crate::auth::payload::TrailerSink;
@@ -191,7 +191,7 @@ fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<Che
         return Err(S3Error::argument(
             "x-amz-trailer",
             &text,
-            "x-amz-trailer needs an x-amz-content-sha256 of a streaming kind with trailers.",
+            "x-amz-trailer requires an x-amz-content-sha256 of the form STREAMING-*-TRAILER.",
         ));
     }
     let algorithm = by_header(&text);

@@ -1,10 +1,10 @@
 //! Retention and legal hold as requests state them: in headers and in XML bodies.
 
 use super::error::{S3Error, S3Result};
-use super::headers::text_of;
+use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, text_of};
 use super::xml;
 use hayloft_common::date::read_iso;
-use hayloft_common::schema::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, Lock, Retention, RetentionMode};
+use hayloft_common::schema::{Lock, Retention, RetentionMode};
 use http::HeaderMap;
 use serde::Deserialize;
 
@@ -70,7 +70,11 @@ pub(super) fn read_retention(bytes: &[u8], now_ms: u64) -> S3Result<Lock> {
     let retention = match (body.mode, body.retain_until_date) {
         (None, None) => None,
         (Some(mode), Some(date)) => Some(Retention { mode, until_ms: until(&date, now_ms)? }),
-        _ => return Err(S3Error::malformed_xml("a Retention has a Mode and a RetainUntilDate, or neither")),
+        _ => {
+            return Err(S3Error::malformed_xml(
+                "Retention must have both Mode and RetainUntilDate, or neither",
+            ));
+        }
     };
     Ok(Lock { retention, legal_hold: None })
 }

@@ -1,5 +1,4 @@
-//! Headers and query parameters that mean nothing here. They are ignored, as S3 does; the operator can see which there were, or
-//! choose to have them refused.
+//! Unknown headers and query parameters. They are ignored, as in S3, but counted and logged. The operator can choose to reject them.
 
 use super::error::{S3Error, S3Result};
 use super::operation::Operation;
@@ -106,7 +105,7 @@ impl Unknown {
         let label = if is_new && (seen.len() >= MAX_NAMES || name.len() > LONGEST) { "other" } else { name };
         if is_new && label == name {
             seen.insert(name.to_owned());
-            tracing::info!(name, "requests carry a header or parameter that means nothing here: ignored");
+            tracing::info!(name, "ignoring an unknown request header or query parameter");
         }
         drop(seen);
         if let Some(metrics) = &self.metrics {

@@ -1,4 +1,4 @@
-//! Buckets: create, look, delete, list.
+//! ListBuckets, CreateBucket, HeadBucket, GetBucketLocation and DeleteBucket.
 
 use super::{Context, acl, empty, lock, set, setting, write_owner, xml_response};
 use crate::auth::sigv4::Authorization;
@@ -6,7 +6,7 @@ use crate::domain::{Bucket, DomainError};
 use crate::http::date;
 use crate::s3::S3Response;
 use crate::s3::error::{S3Error, S3Result};
-use crate::s3::xml::{self, XmlWriter};
+use crate::s3::xml::XmlWriter;
 use hayloft_common::capability::Capability;
 use hayloft_common::schema::setting::{
     AccessList, Acl, ObjectOwnership, OwnershipControls, Setting, Tagging, encode,
@@ -55,8 +55,7 @@ pub(in crate::s3) async fn list(cx: Context) -> S3Result<S3Response> {
 }
 
 pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
-    let (settings, has_lock) =
-        (initial_settings(&cx, cx.bucket_configuration()).await?, lock::is_wanted(&cx)?);
+    let (settings, has_lock) = (initial_settings(&cx).await?, lock::is_wanted(&cx)?);
     let (control, request) = (&cx.gateway.control, &cx.request);
     if !settings.is_empty() {
         control.require(Capability::BucketSettings)?;
@@ -83,12 +82,12 @@ pub(in crate::s3) async fn create(cx: Context) -> S3Result<S3Response> {
 }
 
 /// The settings that CreateBucket asks for, validated and in their stored form, so that a refusal leaves no bucket behind.
-async fn initial_settings(cx: &Context, body: &[u8]) -> S3Result<Vec<(u16, Vec<u8>)>> {
+async fn initial_settings(cx: &Context) -> S3Result<Vec<(u16, Vec<u8>)>> {
     fn stored<S: Setting>(setting: &S) -> S3Result<(u16, Vec<u8>)> {
         Ok((S::NUMBER, encode(setting).map_err(setting::refused)?))
     }
 
-    let (tags, canned) = (xml::parse_create_bucket(body)?, acl::of_new_bucket(cx).await?);
+    let (tags, canned) = (cx.new_bucket_tags()?, acl::of_new_bucket(cx).await?);
     let mut settings = Vec::new();
     if let Some(name) = cx.request.header(OWNERSHIP)? {
         let invalid = || S3Error::argument(OWNERSHIP, name, format!("Invalid {OWNERSHIP} header: {name}"));

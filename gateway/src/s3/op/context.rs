@@ -1,8 +1,8 @@
-//! What the functions of operations have in common.
+//! Helpers on [`Context`] that several operations share.
 
 use super::authorized::Context;
 use crate::auth::AuthError;
-use crate::domain::{Bucket, Checksum, DomainError, Keeps, ObjectHead, VersionName};
+use crate::domain::{Bucket, Checksum, DomainError, ObjectHead, VersionName, VersioningMode};
 use crate::http::body::ResponseBody;
 use crate::limits::CONTROL_TOLD;
 use crate::s3::answer::Running;
@@ -13,27 +13,27 @@ use crate::s3::{S3Response, checksum};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::policy::ACCOUNT;
-use hayloft_common::schema::Headers;
+use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 impl Context {
     /// Refuses an object that its ACL or its tags close to the caller.
     pub(super) fn check_object(&self, head: &ObjectHead) -> S3Result<()> {
-        self.permit()?.check_object(head.headers()).map_err(|error| self.refusal(error))
+        self.permit()?.check_object(head.metadata()).map_err(|error| self.refusal(error))
     }
 
-    /// Changes the stored headers of the authorized version, if its ACL and tags allow that at the time. Returns its id.
-    pub(super) async fn change_headers(
+    /// Changes the metadata of the authorized version, if its ACL and tags allow that at the time. Returns its id.
+    pub(super) async fn update_metadata(
         &self,
         bucket: &Bucket,
-        change: impl Fn(&mut Headers) -> Result<(), DomainError> + Send + Sync,
+        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> S3Result<VersionId> {
         let permit = self.permit()?;
-        let checked = |headers: &mut Headers| {
-            permit.check_object(headers)?;
-            change(headers)
+        let checked = |metadata: &mut ObjectMetadata| {
+            permit.check_object(metadata)?;
+            change(metadata)
         };
-        Ok(self.gateway.overlay.change_headers(bucket, self.object_key()?, self.version(), checked).await?)
+        Ok(self.gateway.overlay.update_metadata(bucket, self.object_key()?, self.version(), checked).await?)
     }
 
     /// The id of the caller's access key.
@@ -60,7 +60,9 @@ impl Context {
         id: VersionId,
     ) -> S3Result<()> {
         // An object that is read through from an origin has no id yet.
-        if self.gateway.control.keeps(bucket.id()).await? != Keeps::Nothing && id != VersionId::default() {
+        if self.gateway.control.versioning_mode(bucket.id()).await? != VersioningMode::Unversioned
+            && id != VersionId::default()
+        {
             set(headers, "x-amz-version-id", &VersionName::of(id).to_string());
         }
         Ok(())
@@ -69,8 +71,8 @@ impl Context {
     /// The error for an object that is not there, with the delete marker that is there instead.
     pub(super) async fn missing(&self, bucket: &Bucket, error: DomainError) -> S3Error {
         let DomainError::NoSuchKey { key } = &error else { return error.into() };
-        let marker = match self.gateway.control.keeps(bucket.id()).await {
-            Ok(Keeps::Nothing) => Ok(None),
+        let marker = match self.gateway.control.versioning_mode(bucket.id()).await {
+            Ok(VersioningMode::Unversioned) => Ok(None),
             Ok(_) => self.gateway.objects.latest_marker(bucket, key).await,
             Err(error) => Err(error),
         };
@@ -78,7 +80,7 @@ impl Context {
             Ok(None) => error.into(),
             Ok(Some(marker)) => S3Error::from(error)
                 .with_header(DELETE_MARKER, "true")
-                .with_header(VERSION_ID, marker.to_string()),
+                .with_header(VERSION_ID, VersionName::of(marker.id).to_string()),
             Err(error) => error.into(),
         }
     }
@@ -107,7 +109,7 @@ pub(super) fn only_new(running: Running) -> Running {
 
 /// For who may write new names only.
 fn not_new() -> S3Error {
-    let text = "Access Denied: you may write new names only, and there is an object of this name.";
+    let text = "Access Denied: you may only create new objects, and this key already exists.";
     S3Error::new(Code::AccessDenied, text)
 }
 

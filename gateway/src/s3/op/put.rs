@@ -1,8 +1,8 @@
 //! PutObject.
 //!
-//! A condition that fails is answered before the body is asked for if the client waits for that (`Expect:
-//! 100-continue`), and else as soon as it is known: short bodies are then read to their end and dropped, since many clients
-//! send all before they read, of long ones the connection is closed.
+//! If the client sent `Expect: 100-continue`, a failed precondition is reported before the body is requested. Otherwise it is reported as
+//! soon as it is known. A short body is then drained first, because many clients send everything before they read the response. With a
+//! long body the connection is closed.
 
 use super::{
     Context, acl, empty, lifecycle, lock, set_checksum, set_etag, set_expiry, set_new_version, tags,
@@ -43,7 +43,7 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     // Until here nothing of the body was read: a refusal comes before it.
     let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
-    let put = PutObject { bucket, key, headers: stored, checks };
+    let put = PutObject { bucket, key, metadata: stored, checks };
     let gateway = cx.gateway.clone();
     let store = |body| gateway.overlay.put_if(put, condition, waits, body);
     let done = with_body(cx, length, trailer, store).await?;
