@@ -1,5 +1,5 @@
 //! Conflict-free replicated data types: values whose merge is associative, commutative and idempotent
-//! (Shapiro et al., "Conflict-free Replicated Data Types", 2011). [`laws`] checks any of them.
+//! (Shapiro et al., "Conflict-free Replicated Data Types", 2011). Tests check these properties with `laws`.
 
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -59,6 +59,7 @@ impl<K: Ord + Clone, V: Clone + PartialEq + Serialize> Crdt for LwwMap<K, V> {
 }
 
 /// The laws every [`Crdt`] must obey, for property tests.
+#[cfg(feature = "testing")]
 pub mod laws {
     use super::Crdt;
     use std::fmt::Debug;

@@ -3,7 +3,7 @@
 //! world.
 //!
 //! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted).
-//! Imports go downwards only (`limits`, `times` and `date` are free for all): `id hash map codec env` ← `stamp crdt capability` ← `policy k2v schema layout` ← `cas` ←
+//! Imports go downwards only (`limits`, `times`, `date` and `planted` are free for all): `id hash map codec env` ← `stamp crdt capability` ← `policy k2v schema layout` ← `cas` ←
 //! `config` ← `telemetry service`.
 
 pub mod block;
@@ -24,7 +24,9 @@ pub mod limits;
 pub mod map;
 pub mod md5;
 pub mod network;
+pub mod planted;
 pub mod policy;
+#[cfg(feature = "testing")]
 pub mod sample;
 pub mod schema;
 pub mod service;

@@ -2,7 +2,7 @@
 # Builds the Debian package, with man pages and completions, and prints where it is.
 #
 #   deploy/scripts/package.sh            optimised, for people to install; takes 10 to 30 minutes
-#   deploy/scripts/package.sh --quick    with the program that tests use
+#   deploy/scripts/package.sh --quick    only to test the package: has the program that tests use, with the feature `testing`
 #
 # Further arguments go to cargo-deb, which is installed into .tools if it is missing.
 set -euo pipefail

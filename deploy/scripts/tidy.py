@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks what compilers don't: licences of dependencies, the top level of the tree, heads and lengths of files."""
+"""Checks what compilers don't: licences, features of the installed program, the top level of the tree, heads and lengths of files."""
 
 import json
 import pathlib
@@ -40,6 +40,16 @@ def licences():
             yield f"{package['name']} {package['version']}: licence `{licence}` is not on the list"
 
 
+def testing_feature():
+    """The program that users install must not contain planted bugs or test aids, whichever of its own features are on."""
+    command = ["cargo", "tree", "--locked", "--package", "hayloft", "--all-features", "--edges", "normal,build", "--prefix", "none"]
+    out = subprocess.run([*command, "--format", "{p}|{f}|"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    features = {line.split()[0]: line.split("|")[1].split(",") for line in out.splitlines()}
+    for package, enabled in sorted(features.items()):
+        if package.startswith("hayloft") and "testing" in enabled:
+            yield f"{package}: the package `hayloft` enables its feature `testing`; only dev-dependencies and loadtest may"
+
+
 def tree(files):
     for path in files:
         top = path.parts[0]
@@ -63,7 +73,7 @@ def heads(files):
 
 def main():
     files = tracked()
-    problems = [*licences(), *tree(files), *heads(files)]
+    problems = [*licences(), *testing_feature(), *tree(files), *heads(files)]
     print("\n".join(problems) if problems else f"{len(files)} files are tidy")
     return 1 if problems else 0
 

@@ -88,7 +88,7 @@ impl Gateway {
     ) -> Arc<Self> {
         let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
         let events = Events::new(env.clone());
-        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.repeat_overtaken));
+        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
         let control = Control::new(rows.clone(), &config);
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));

@@ -4,6 +4,7 @@
 
 use hayloft_common::config::{BlockRelay, Compression, GatewayConfig, K2vApiConfig};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLOCKS};
+use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
 /// Blocks of one upload that are on their way to the storage nodes at once.
@@ -100,12 +101,8 @@ pub struct DomainConfig {
     pub control_max_age: Duration,
     /// Index shards of new buckets (a power of two).
     pub index_shards: u16,
-    /// Plain writes of which it can't be found out whether they took effect are done again. False: they fail.
-    pub repeat_overtaken: bool,
-    /// Whether locks are judged here before storage nodes judge them. Always, but in the simulator.
-    pub judges_locks: bool,
-    /// Leave behind what writes had stored that were repeated, or failed: wrong, for the simulator to find.
-    pub leaves_tries: bool,
+    /// Empty except in tests and the simulator.
+    pub planted: PlantedBugs,
     /// Limits of K2V.
     pub k2v: K2vApiConfig,
 }
@@ -121,9 +118,7 @@ impl Default for DomainConfig {
             control_entries: 10_000,
             control_max_age: Duration::from_secs(30),
             index_shards: hayloft_common::limits::DEFAULT_INDEX_SHARDS,
-            repeat_overtaken: true,
-            judges_locks: true,
-            leaves_tries: false,
+            planted: PlantedBugs::default(),
             k2v: K2vApiConfig::default(),
         }
     }

@@ -20,11 +20,11 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, read_quorum, write_quorum};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::TableId;
 use hayloft_common::telemetry::metric::RpcMetrics;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -89,8 +89,7 @@ pub struct Cluster {
     releases: Releases,
     /// The epoch in force.
     epochs: watch::Sender<u64>,
-    /// See [`Cluster::break_write_back`].
-    no_write_back: AtomicBool,
+    planted: OnceLock<PlantedBugs>,
     calls: OnceLock<Calls>,
 }
 
@@ -114,7 +113,7 @@ impl Cluster {
             suspects: Mutex::default(),
             taught: Mutex::default(),
             releases: Releases::default(),
-            no_write_back: AtomicBool::new(false),
+            planted: OnceLock::new(),
             calls: OnceLock::new(),
         })
     }
@@ -124,15 +123,13 @@ impl Cluster {
         let _ = self.calls.set(Calls::new(metrics, self.pool.local_id()));
     }
 
-    /// From now on conditional writes fail on rows that may stand on too few nodes. For the simulator, to show that it finds
-    /// that.
-    pub fn break_write_back(&self) {
-        self.no_write_back.store(true, Ordering::Relaxed);
+    /// For the simulator. Only the first call has an effect.
+    pub fn plant_bugs(&self, bugs: PlantedBugs) {
+        let _ = self.planted.set(bugs);
     }
 
-    /// Whether that was asked for.
     pub(crate) fn skips_write_back(&self) -> bool {
-        self.no_write_back.load(Ordering::Relaxed)
+        self.planted.get().is_some_and(|bugs| bugs.has(PlantedBug::SkipWriteBack))
     }
 
     pub fn env(&self) -> &Env {

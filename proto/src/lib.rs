@@ -26,7 +26,7 @@ mod counted;
 pub mod error;
 pub mod fanout;
 pub mod frame;
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod greet;
 mod greetings;

@@ -11,7 +11,7 @@ use crate::layout_store::{LayoutStore, next_incarnation};
 use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
-use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
+use crate::node::{Blocks, Control, LastUse, Node, Rows};
 use crate::notes;
 use crate::observe::{self, Observer};
 use crate::preflight;
@@ -43,6 +43,7 @@ use hayloft_common::file::close_to_strangers;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::service;
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::Cluster;
@@ -86,8 +87,8 @@ pub struct Parts {
     pub settings: Settings,
     /// Where copies of the metadata go, if it lies in files.
     pub snapshots: Option<Arc<Snapshots>>,
-    /// For the simulator; [`Sabotage::default`] else.
-    pub sabotage: Sabotage,
+    /// Empty except in tests and the simulator.
+    pub planted: PlantedBugs,
 }
 
 /// A running node.
@@ -128,7 +129,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let id = secure.local_id();
     let cluster_id = secret.cluster_id();
     meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
-    if parts.sabotage.promises_not_durable {
+    if parts.planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(&*engine)?;
     }
 
@@ -192,7 +193,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         membership: membership.clone(),
         layout_store,
         late_notes,
-        sabotage: parts.sabotage,
+        planted: parts.planted,
     });
     let space = MetadataSpace::new(parts.metadata_disk);
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit));
@@ -200,7 +201,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
     let node =
         Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
-    if parts.sabotage.forget_notes {
+    if parts.planted.has(PlantedBug::SkipRedo) {
         noted.give_up();
     }
     note_marks::carry_out(&node, noted).await?;
@@ -443,7 +444,7 @@ pub async fn run(
         hostname: hostname(),
         settings: config.workers.clone(),
         snapshots: Some(Snapshots::new(config.snapshots_dir(), config.metadata_dir.join(IDENTITY_FILE))),
-        sabotage: Sabotage::default(),
+        planted: PlantedBugs::default(),
         env: env.clone(),
     };
     let running = start(parts).await?;

@@ -5,6 +5,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::layout::compute;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
     BlockEntry, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
     index_partition_key,
@@ -113,7 +114,7 @@ fn the_engine_alone_would_lose_some() {
 fn loses_the_last_put_without_notes() -> bool {
     let disk = MemoryDisk::new("a");
     let mut machine = machine(std::slice::from_ref(&disk));
-    machine.sabotage.forget_notes = true;
+    machine.planted = machine.planted.with_if(PlantedBug::SkipRedo, true);
     run(async {
         let running = start_all(std::slice::from_ref(&machine)).await;
         for n in 0..10 {

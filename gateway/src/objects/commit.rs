@@ -32,6 +32,7 @@ use crate::rows::compare_and_set::Repeats;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
     BlockOwner, Headers, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry, place_of,
 };
@@ -353,7 +354,7 @@ where
         }
         self.tries.push((stamp, version.id));
         // A node that stores this attempt also creates the version's own row, which must not outlive an abort.
-        if version.id.is_name() && !self.objects.blocks.config.leaves_tries {
+        if version.id.is_name() && !self.objects.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             let slots = self.tries.iter().filter_map(|(_, id)| id.slot());
             write.delete_on_abort(
                 slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),

@@ -8,6 +8,7 @@ use super::version::{born, is_named, slot_of};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{Headers, Lock, ObjectRow, ObjectState, ObjectVersion, Slot};
 
 /// The rows that delete a version, and what the caller needs to know before it writes them.
@@ -172,7 +173,7 @@ impl Objects {
             condition.holds.check(version.live(), key)?;
         }
         let now_ms = self.rows.env.wall_millis();
-        let judges = self.blocks.config.judges_locks;
+        let judges = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
         if judges {
             check_lock(&version, now_ms, *bypass)?;
         }

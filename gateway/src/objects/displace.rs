@@ -10,6 +10,7 @@ use crate::control::types::{Bucket, Keeps};
 use crate::error::DomainError;
 use crate::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
 use hayloft_common::stamp::Stamp;
 use std::iter;
@@ -91,7 +92,7 @@ impl Objects {
             tries.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
         slots.dedup();
-        if slots.is_empty() || self.blocks.config.leaves_tries {
+        if slots.is_empty() || self.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             return Ok(());
         }
         let ended = |stamp| {

@@ -11,6 +11,7 @@ use crate::error::DomainError;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::store::{Put, Tried};
 use hayloft_common::cas::{End, Governed, Wanted};
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::Found;
@@ -23,7 +24,7 @@ pub(crate) struct Repeats(usize);
 
 impl Repeats {
     pub(crate) fn new(rows: &Rows) -> Self {
-        Self(if rows.repeat_overtaken { MAX_WRITE_ATTEMPTS } else { 0 })
+        Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
     }
 
     /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
@@ -97,7 +98,7 @@ impl Rows {
     ) -> Result<ConditionalWrite, DomainError> {
         let turn = self.turns.join(&read);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, floor, tried);
-        if self.repeat_overtaken {
+        if !self.planted.has(PlantedBug::NeverRepeat) {
             operation.may_repeat();
         }
         ConditionalWrite::begin(operation, None, key, turn).await

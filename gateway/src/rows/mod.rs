@@ -20,6 +20,7 @@ use crate::store::Store;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::env::Env;
+use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::Row;
 use hayloft_common::stamp::HybridClock;
 use std::sync::Arc;
@@ -34,14 +35,13 @@ pub(crate) struct Rows {
     pub(crate) clock: HybridClock,
     repairs: Arc<Semaphore>,
     turns: Arc<Turns>,
-    /// Whether a write without a condition is repeated when its outcome cannot be determined. Otherwise it fails.
-    repeat_overtaken: bool,
+    planted: PlantedBugs,
 }
 
 impl Rows {
-    pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, repeat_overtaken: bool) -> Self {
+    pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
         let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
-        Self { env, store, clock, repairs, turns: Arc::default(), repeat_overtaken }
+        Self { env, store, clock, repairs, turns: Arc::default(), planted }
     }
 }
 

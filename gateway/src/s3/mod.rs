@@ -17,6 +17,7 @@ pub mod copy_source;
 mod encryption;
 pub mod error;
 mod form;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod headers;
 mod object_lock;

@@ -5,6 +5,7 @@ use super::net::HostId;
 use super::options::{Bug, Options, Workload};
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::times::{MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_proto::limits::Limits;
@@ -202,13 +203,15 @@ impl Knobs {
         }
         let conditional = options.workload() == Workload::Conditional;
         let keeps = options.workload() == Workload::Versions;
-        // Its checker takes a write to happen once.
-        domain.repeat_overtaken = !conditional;
         let keeping = &mut rng(options.seed, "keeping");
         let keepers = if keeps { keeping.random_range(3..=8) } else { 0 };
-        // Storage nodes hold what is locked also where gateways don't look.
-        domain.judges_locks = !keeps || (options.bug != Some(Bug::UnheldLocks) && keeping.random_bool(0.5));
-        domain.leaves_tries = options.bug == Some(Bug::TriesStay);
+        // Storage nodes must enforce locks even if gateways don't check them.
+        let only_nodes_check_locks =
+            keeps && (options.bug == Some(Bug::UnheldLocks) || !keeping.random_bool(0.5));
+        domain.planted = (options.bug.map(Bug::planted).unwrap_or_default())
+            .with_if(PlantedBug::GatewayIgnoresLocks, only_nodes_check_locks)
+            // The checker of conditional writes assumes that each write happens at most once.
+            .with_if(PlantedBug::NeverRepeat, conditional);
         let promises = &mut rng(options.seed, "promises");
         let contenders = if conditional { promises.random_range(3..=8) } else { 0 };
         let promise_keep = Duration::from_secs(pick(promises, &[130, 600, 3600]));

@@ -1,5 +1,7 @@
 //! What to simulate.
 
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+
 /// A deliberately broken variant, to see that it is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Bug {
@@ -51,6 +53,23 @@ impl Bug {
     /// The name on the command line.
     pub(super) fn name(self) -> String {
         clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// The faults that it plants in the daemons' code. Empty for the bugs that the simulator causes from outside.
+    pub(super) fn planted(self) -> PlantedBugs {
+        let bugs: &[PlantedBug] = match self {
+            Self::EarlyBlockDeletion => &[PlantedBug::ReleaseEarly],
+            Self::DroppedEpochCheck => &[PlantedBug::SkipEpochCheck],
+            Self::AcceptWithoutCheck => &[PlantedBug::AcceptWithoutCheck],
+            Self::PromiseNotDurable => &[PlantedBug::PromisesNotDurable],
+            Self::NoWriteBack => &[PlantedBug::SkipWriteBack],
+            Self::UnheldLocks => &[PlantedBug::NodeIgnoresLocks, PlantedBug::GatewayIgnoresLocks],
+            Self::TriesStay => &[PlantedBug::LeakAttempts],
+            Self::ChangesUnseen => &[PlantedBug::IgnoreChanges],
+            Self::TornReads => &[PlantedBug::TrustDetails],
+            Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
+        };
+        bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
     }
 
     /// The workload that shows it.

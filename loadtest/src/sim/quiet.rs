@@ -9,6 +9,7 @@ use super::run::set_up;
 use super::world::World;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::{Setting as _, Versioning};
 use hayloft_gateway::domain::{Body, BodyChecks, Precondition, PutDone, PutObject};
 use hayloft_gateway::limits::DomainConfig;
@@ -47,8 +48,9 @@ async fn cluster(
     knobs.roles = 3;
     // Nothing is copied but by those who ask.
     knobs.workers.anti_entropy_interval = Duration::from_hours(10);
+    let planted = PlantedBugs::default().with_if(PlantedBug::NeverRepeat, !repeat_overtaken);
     knobs.domain =
-        DomainConfig { block_size: BLOCK, inline_max: 3 << 10, repeat_overtaken, ..DomainConfig::default() };
+        DomainConfig { block_size: BLOCK, inline_max: 3 << 10, planted, ..DomainConfig::default() };
     knobs.blocks = hayloft_storage::blocks::BlockConfig { disk_reserve: 1 << 20, ..Default::default() };
     knobs.commit = hayloft_storage::commit::Config::default();
     knobs.rpc = hayloft_proto::limits::Limits::default();
@@ -61,7 +63,7 @@ async fn cluster(
     Site::new(world)
 }
 
-/// Runs `test` on such a cluster. `repeat_overtaken`: see [`DomainConfig`].
+/// Runs `test` on such a cluster. Without `repeat_overtaken`, gateways have [`PlantedBug::NeverRepeat`].
 pub(super) fn on_a_cluster<T, F: Future<Output = T>>(
     bug: Option<Bug>,
     clocks: &[Duration],

@@ -32,7 +32,7 @@ use hayloft_proto::server::{Handler, Incoming};
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::meta::Engine;
-use hayloft_storage::node::{Node, Sabotage};
+use hayloft_storage::node::Node;
 use hayloft_storage::{commit, disk, meta};
 use parking_lot::Mutex;
 use rand::Rng as _;
@@ -408,6 +408,7 @@ impl World {
 
     fn start_storage(&self, host: HostId, env: Env) -> anyhow::Result<()> {
         let fsync = self.bug != Some(Bug::NoFsync);
+        let planted = self.bug.map(Bug::planted).unwrap_or_default();
         let (engine, disks, room, running) = {
             let mut state = self.state.lock();
             let storage = &mut state.storage[host];
@@ -435,16 +436,7 @@ impl World {
             hostname: self.name(host),
             settings: self.knobs.workers.clone(),
             snapshots: None,
-            sabotage: Sabotage {
-                skip_epoch_check: self.bug == Some(Bug::DroppedEpochCheck),
-                release_early: self.bug == Some(Bug::EarlyBlockDeletion),
-                accept_without_check: self.bug == Some(Bug::AcceptWithoutCheck),
-                promises_not_durable: self.bug == Some(Bug::PromiseNotDurable),
-                forget_notes: false,
-                trust_details: self.bug == Some(Bug::TornReads),
-                ignore_locks: self.bug == Some(Bug::UnheldLocks),
-                ignore_changes: self.bug == Some(Bug::ChangesUnseen),
-            },
+            planted,
         };
         let this = self.clone();
         env.spawn("start", async move {
@@ -492,9 +484,7 @@ impl World {
         let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
         let membership = Membership::new(cluster.clone(), None, self.peers(host), StagedChanges::default());
         membership.start();
-        if self.bug == Some(Bug::NoWriteBack) {
-            cluster.break_write_back();
-        }
+        cluster.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
         let k2v = K2v::new(cluster.clone(), MAX_POLLS);
         let store = Arc::new(ClusterStore::new(cluster, self.knobs.domain.block_relay));
         let front = Front {

@@ -1,7 +1,7 @@
 //! The data disk seam: one data directory, seen as a small file system.
 //!
 //! Synchronous and object-safe: the block store calls it from blocking threads. [`RealDisk`] is a
-//! directory of the operating system, [`MemoryDisk`] a simulated one that crashes, tears writes, rots,
+//! directory of the operating system, `MemoryDisk` a simulated one that crashes, tears writes, rots,
 //! fills up and fails syncs. Both pass the suite in `tests/blocks_disk.rs`.
 //!
 //! Paths are relative to the data directory, `/`-separated, without `.` or `..`; `""` is the directory
@@ -12,10 +12,12 @@
 //! directory stays so; a rename replaces its target atomically. All the rest may or may not survive, in
 //! any order, in pieces.
 
+#[cfg(feature = "testing")]
 mod memory;
 mod preallocation;
 mod real;
 
+#[cfg(feature = "testing")]
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 

@@ -1,7 +1,7 @@
 //! The metadata engine behind a seam: named, ordered keyspaces with atomic batches across them.
 //!
 //! Synchronous and object-safe (`Arc<dyn Engine>`). Two versions pass the same suite
-//! (`conformance.rs`): [`fjall`] on real disks, [`memory`] for tests and the simulator, which models
+//! (`conformance.rs`): [`fjall`] on real disks, `memory` for tests and the simulator, which models
 //! crashes.
 //!
 //! Guarantees:
@@ -21,6 +21,7 @@ mod conformance;
 pub mod error;
 pub mod fjall;
 pub mod format;
+#[cfg(feature = "testing")]
 pub mod memory;
 pub mod range;
 pub mod space;

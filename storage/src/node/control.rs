@@ -11,6 +11,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, PartitionState};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
@@ -25,35 +26,14 @@ pub struct Control {
     /// Where notes begin on disks that were not there at the start. Until they are read this node may lack what it acknowledged
     /// last, and is a member of nothing: `workers/late_disk.rs`.
     pub late_notes: ArcSwapOption<Vec<Location>>,
-    pub sabotage: Sabotage,
-}
-
-/// Ways to break a node on purpose, so that the simulator can show that it would find them. All off in a daemon.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sabotage {
-    /// Take requests of any layout epoch.
-    pub skip_epoch_check: bool,
-    /// Release blocks at once and without asking whether they are referred to.
-    pub release_early: bool,
-    /// Take second phases of conditional writes whatever is stored or promised.
-    pub accept_without_check: bool,
-    /// Forget promises when the node stops.
-    pub promises_not_durable: bool,
-    /// Let any write end locked versions.
-    pub ignore_locks: bool,
-    /// Don't tell what was written along with a row.
-    pub ignore_changes: bool,
-    /// Pass over the notes beside blocks when the node starts.
-    pub forget_notes: bool,
-    /// Answer with a row and whatever detail lies beside it.
-    pub trust_details: bool,
+    pub planted: PlantedBugs,
 }
 
 impl Control {
     /// Refuses a data request that was made under another epoch.
     pub(crate) fn check_epoch(&self, epoch: u64) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
-        if self.sabotage.skip_epoch_check {
+        if self.planted.has(PlantedBug::SkipEpochCheck) {
             return Ok(());
         }
         if epoch < layout.epoch {

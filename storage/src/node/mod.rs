@@ -9,7 +9,7 @@ mod inline_reads;
 mod rows;
 
 pub use blocks::{Blocks, index_entry};
-pub use control::{Control, Sabotage};
+pub use control::Control;
 pub use rows::{DataPlane, Rows};
 
 use hayloft_common::env::Env;

@@ -8,6 +8,7 @@ use crate::space::MetadataSpace;
 use crate::tables::Tables;
 use hayloft_common::codec;
 use hayloft_common::env::Env;
+use hayloft_common::planted::PlantedBug;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use serde_bytes::ByteBuf;
 use std::sync::{Arc, OnceLock};
@@ -64,7 +65,8 @@ impl Rows {
 
     /// Writes a job that was admitted at `epoch`, and durably.
     pub(crate) async fn submit_at(&self, epoch: u64, job: Job) -> Result<Outcome, RpcError> {
-        let job = if self.control.sabotage.skip_epoch_check { job } else { job.at_epoch(epoch) };
+        let job =
+            if self.control.planted.has(PlantedBug::SkipEpochCheck) { job } else { job.at_epoch(epoch) };
         match self.plane()?.commit.submit(job).await {
             Err(CommitError::StaleEpoch) => {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })

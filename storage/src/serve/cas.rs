@@ -7,6 +7,7 @@ use crate::node::Rows;
 use crate::tables::promise;
 use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReadPromises, ReleasePromises};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
@@ -24,7 +25,7 @@ impl Service {
         self.node.rows.metadata_space.check()?;
         let done = self.node.rows.submit_at(epoch, Job::prepare(message)).await?;
         let mut prepared = done.prepared.ok_or_else(|| RpcError::internal("a prepare without an answer"))?;
-        if self.node.control.sabotage.ignore_changes {
+        if self.node.control.planted.has(PlantedBug::IgnoreChanges) {
             prepared.along.clear();
         }
         reply(&prepared)
@@ -34,7 +35,7 @@ impl Service {
         let Request { epoch, message, .. } = request;
         self.check_rows(&message.rows)?;
         self.node.rows.metadata_space.check()?;
-        if self.node.control.sabotage.accept_without_check {
+        if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows { mode: WriteMode::Merge, rows: message.rows };
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;
             return reply(&AcceptReply::Accepted);

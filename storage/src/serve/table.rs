@@ -7,6 +7,7 @@ use crate::node::Rows;
 use crate::tables::{Tables, with_row};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::Row as _;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::table::{
@@ -27,7 +28,7 @@ impl Service {
     /// The cluster's time, by which locks end.
     pub(super) fn asked_ms(&self) -> Option<u64> {
         let ahead = self.node.control.membership.clock_offset_ms();
-        let judges = !self.node.control.sabotage.ignore_locks;
+        let judges = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
         judges.then(|| self.node.env.wall_millis().saturating_add_signed(ahead))
     }
 
@@ -46,7 +47,7 @@ impl Service {
         self.node.control.check_place(&Hash::of(&request.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
         let asked = request.clone();
-        let read = if self.node.control.sabotage.trust_details {
+        let read = if self.node.control.planted.has(PlantedBug::TrustDetails) {
             Tables::read_row_unchecked
         } else {
             Tables::read_row

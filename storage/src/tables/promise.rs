@@ -84,7 +84,7 @@ pub fn entries(
     Ok((found, next))
 }
 
-/// Removes everything, as if it had never been durable: for `node::Sabotage`.
+/// Removes everything, as if it had never been durable: for a planted bug.
 pub fn clear(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.scan(Space::Promise, &KeyRange::all(), Direction::Forward, &mut |key, _| {

@@ -10,6 +10,7 @@ use crate::tables::{Overlay, Tables, TablesError};
 use bytes::Bytes;
 use hayloft_common::codec::{self, CodecError};
 use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{TableId, place_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -131,7 +132,9 @@ pub(super) fn judge(
     block: &Hash,
     past_grace: bool,
 ) -> Result<Option<Action>, TablesError> {
-    if node.control.sabotage.release_early && has_deleted_reference(tables, overlay.view(), block)? {
+    if node.control.planted.has(PlantedBug::ReleaseEarly)
+        && has_deleted_reference(tables, overlay.view(), block)?
+    {
         return Ok(Some(Action::Release { regardless: true }));
     }
     let layout = node.control.cluster.layout();

@@ -7,6 +7,7 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, VersionId};
 use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Role, ZoneRedundancy, compute};
+use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::{BlockOwner, BlockRefRow, TableId};
 use hayloft_proto::body::Body;
 use hayloft_proto::hello::RpcSecret;
@@ -19,7 +20,7 @@ use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::commit;
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::meta::memory::MemoryDisk as Metadata;
-use hayloft_storage::node::{Node, Sabotage};
+use hayloft_storage::node::Node;
 use hayloft_storage::workers::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(crate) struct Machine {
     pub(crate) metadata: Metadata,
     pub(crate) disks: Vec<DiskConfig>,
     pub(crate) settings: Settings,
-    pub(crate) sabotage: Sabotage,
+    pub(crate) planted: PlantedBugs,
     pub(crate) blocks: BlockConfig,
 }
 
@@ -45,7 +46,7 @@ impl Machine {
             metadata: Metadata::new(),
             disks,
             settings,
-            sabotage: Sabotage::default(),
+            planted: PlantedBugs::default(),
             blocks: small(),
         }
     }
@@ -72,7 +73,7 @@ impl Machine {
             hostname: "test".into(),
             settings: self.settings.clone(),
             snapshots: None,
-            sabotage: self.sabotage,
+            planted: self.planted,
         };
         daemon::start(parts).await.unwrap()
     }

@@ -8,6 +8,7 @@ use hayloft_common::env::{BackOff, BlockingJob, Env, RealTasks, TaskFuture, Task
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, VersionId};
 use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Role, ZoneRedundancy, compute};
+use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion,
     Row, Slot, TableId,
@@ -26,7 +27,7 @@ use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::memory::MemoryDisk as MemoryMeta;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
-use hayloft_storage::node::{Node, Sabotage};
+use hayloft_storage::node::Node;
 use hayloft_storage::tables::queue::{self, Kind};
 use hayloft_storage::workers::Settings;
 use std::collections::BTreeMap;
@@ -158,7 +159,7 @@ impl TestCluster {
             hostname: format!("node{i}"),
             settings: self.settings.clone(),
             snapshots: None,
-            sabotage: Sabotage::default(),
+            planted: PlantedBugs::default(),
             env,
         };
         // After a crash the task that listened ends only when the runtime comes to it.

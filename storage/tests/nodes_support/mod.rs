@@ -8,6 +8,7 @@ use hayloft_common::env::{BackOff, BlockingJob, Env, RealTasks, TaskFuture, Task
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId, VersionId};
 use hayloft_common::layout::{ActiveLayout, Parameters, Partition, Phase, Role, ZoneRedundancy, compute};
+use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Row, Slot,
     TableId,
@@ -26,7 +27,7 @@ use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
-use hayloft_storage::node::{Node, Sabotage};
+use hayloft_storage::node::Node;
 use hayloft_storage::tables::compare;
 use hayloft_storage::workers::{Settings, needed};
 use hayloft_storage::{commit, disk, meta};
@@ -130,7 +131,7 @@ impl Nodes {
                 ..Settings::default()
             },
             snapshots: None,
-            sabotage: Sabotage::default(),
+            planted: PlantedBugs::default(),
         };
         // The port is free once the tasks of the node before are gone.
         let running = loop {

@@ -1,0 +1,62 @@
+//! Planted bugs: safeguards that tests switch off, to prove that the simulator notices when one is missing.
+//!
+//! A bug can only be planted with the cargo feature `testing`. Without it, [`PlantedBugs`] is empty and [`PlantedBugs::has`] is
+//! constant `false`, so the compiler removes the faulty branches. `deploy/scripts/tidy.py` checks that the package `hayloft`
+//! does not enable the feature.
+
+/// A deliberate fault in a storage node or a gateway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlantedBug {
+    /// A node accepts requests of any layout epoch.
+    SkipEpochCheck,
+    /// A node releases a block at once, without checking for other references.
+    ReleaseEarly,
+    /// A node accepts the second phase of a conditional write regardless of its row and its promises.
+    AcceptWithoutCheck,
+    /// A node loses its promises when it restarts.
+    PromisesNotDurable,
+    /// A node lets any write delete a locked version.
+    NodeIgnoresLocks,
+    /// A node does not report the rows that were written together with an object's row.
+    IgnoreChanges,
+    /// A node does not replay its redo records when it starts.
+    SkipRedo,
+    /// A node returns a row and its detail without checking that they belong together.
+    TrustDetails,
+    /// A gateway reports a failed condition without first writing the row back to a quorum.
+    SkipWriteBack,
+    /// A gateway does not check object locks. Harmless alone, because the nodes check them too.
+    GatewayIgnoresLocks,
+    /// A gateway does not clean up what its failed write attempts stored.
+    LeakAttempts,
+    /// A gateway fails a plain write whose outcome is unknown instead of repeating it. This only costs availability, and lets
+    /// a checker assume that every write happens at most once.
+    NeverRepeat,
+}
+
+/// A set of planted bugs. The default is empty.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlantedBugs {
+    #[cfg(feature = "testing")]
+    bits: u32,
+}
+
+#[cfg(feature = "testing")]
+impl PlantedBugs {
+    /// Adds `bug` if `condition` holds.
+    pub const fn with_if(self, bug: PlantedBug, condition: bool) -> Self {
+        Self { bits: self.bits | (condition as u32) << bug as u32 }
+    }
+
+    pub const fn has(self, bug: PlantedBug) -> bool {
+        self.bits & (1 << bug as u32) != 0
+    }
+}
+
+#[cfg(not(feature = "testing"))]
+impl PlantedBugs {
+    #[inline]
+    pub const fn has(self, _: PlantedBug) -> bool {
+        false
+    }
+}
