@@ -4,15 +4,9 @@ use crate::access::Rules;
 use crate::control::types::Keeps;
 use crate::error::DomainError;
 use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::NO_NULL;
 use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
 use std::sync::{Arc, OnceLock};
-
-/// The number of a note among the settings: the [`Settings::versioning_period`] in which the bucket was found empty.
-pub(crate) const NO_NULL: u16 = 10_001;
-
-/// The number of a note among the settings: the `x-amz-transition-default-minimum-object-size` that came with the lifecycle rules,
-/// unless it is the default. It is not a field of theirs, because release 0.2 refuses rules with unknown fields.
-pub(crate) const TRANSITION_MINIMUM: u16 = 10_012;
 
 /// The row, and what was found in it.
 #[derive(Debug)]

@@ -4,6 +4,7 @@ mod buckets;
 pub(crate) mod cache;
 mod keys;
 pub(crate) mod known;
+pub(crate) mod lease;
 mod names;
 mod quota;
 mod refresh;

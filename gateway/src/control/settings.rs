@@ -12,6 +12,7 @@ use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{self, Lifecycle, Origin, Setting};
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
+use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,6 +109,17 @@ impl Control {
             self.work_came.notify_waiters();
         }
         Ok(())
+    }
+
+    /// Writes a value as JSON, without the validation that a user's setting gets. 2 R.
+    pub(crate) async fn set_record(
+        &self,
+        bucket: BucketId,
+        number: u16,
+        record: &(impl Serialize + Sync),
+    ) -> Result<(), DomainError> {
+        let json = serde_json::to_vec(record).map_err(|e| DomainError::Internal(e.to_string()))?;
+        self.set_setting(bucket, number, Some(json)).await
     }
 
     /// Waits until a setting is written here that gives work to do beside requests, but for `most` at the longest.

@@ -11,8 +11,8 @@ mod pace;
 pub use pace::Answered;
 
 use crate::domain::{
-    Bucket, DomainError, Gateway, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart,
-    VersionEntry, VersionKind, VersionStart,
+    Bucket, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, UploadEntry,
+    UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart,
 };
 use crate::s3::tags_of;
 use ages::{Ages, Place};
@@ -21,32 +21,41 @@ use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
 use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
 use pace::Pace;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Names the note among a bucket's settings. No setting has such a number.
-const NOTE: u16 = 10_000;
 /// How often a gateway looks for buckets to go through, unless it is told of one.
 const INTERVAL: Duration = Duration::from_mins(10);
-/// A round of which nothing was heard for so long is begun again.
-const GIVEN_UP_MS: u64 = 60 * 60 * 1000;
-/// How often who goes through a bucket says so.
-const SIGN_OF_LIFE_MS: u64 = GIVEN_UP_MS / 4;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals between two rests.
 const STRETCH: usize = 50;
 
-/// What was done of a bucket, and by which rules.
+/// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
+struct RoundRecord {
+    /// Days since the Unix epoch.
     day: u64,
-    /// Their hash.
+    /// The hash of the rules that the round applies.
     rules: String,
     seen_ms: u64,
     done: bool,
+}
+
+impl LeaseRecord for RoundRecord {
+    const TTL: Duration = Duration::from_hours(1);
+    const RENEW_INTERVAL: Duration = Duration::from_mins(15);
+
+    fn renewed_ms(&self) -> u64 {
+        self.seen_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
 }
 
 /// What a round has removed.
@@ -77,16 +86,16 @@ pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> 
     for settings in gateway.control.all_settings().await? {
         let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
         let now_ms = env.wall_millis();
-        let note = Note {
+        let record = RoundRecord {
             day: now_ms / DAY_MS,
             rules: Hash::of(document).to_string(),
             seen_ms: now_ms,
             done: false,
         };
-        if !is_due(&settings, &note) {
+        if !is_due(&settings, &record, now_ms) {
             continue;
         }
-        match run(gateway, (env, Pace::new(env, answered)), &settings, note).await {
+        match run(gateway, (env, Pace::new(env, answered)), &settings, record).await {
             Ok(removed) => {
                 tracing::info!(bucket = %settings.bucket, ?removed, "lifecycle rules were carried out");
             }
@@ -98,11 +107,11 @@ pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> 
     Ok(())
 }
 
-fn is_due(settings: &SettingsRow, next: &Note) -> bool {
-    let last = settings.document(NOTE).and_then(|json| serde_json::from_slice::<Note>(json).ok());
-    last.is_none_or(|last| {
-        let is_over = last.done || next.seen_ms < last.seen_ms.saturating_add(GIVEN_UP_MS);
-        !(is_over && (last.day, &last.rules) == (next.day, &next.rules))
+/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules.
+fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
+    Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
+        let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
+        !(is_same && (last.record.done || last.is_live(now_ms)))
     })
 }
 
@@ -115,7 +124,7 @@ struct Round<'a> {
     env: &'a Env,
     bucket: Arc<Bucket>,
     rules: Lifecycle,
-    note: Note,
+    lease: Lease<RoundRecord>,
     pace: Pace,
     removed: Removed,
 }
@@ -124,7 +133,7 @@ async fn run(
     gateway: &Arc<Gateway>,
     (env, pace): (&Env, Pace),
     settings: &SettingsRow,
-    note: Note,
+    record: RoundRecord,
 ) -> Result<Removed, DomainError> {
     let row = match gateway.control.bucket_row(settings.bucket).await {
         Err(DomainError::NoSuchBucket { .. }) => return Ok(Removed::default()),
@@ -134,28 +143,26 @@ async fn run(
         return Ok(Removed::default());
     };
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
-    let mut round = Round { gateway, env, bucket, rules, note, pace, removed: Removed::default() };
-    round.tell().await?;
+    let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
+    let mut round = Round { gateway, env, bucket, rules, lease, pace, removed: Removed::default() };
+    round.renew_lease().await?;
     round.versions().await?;
     if round.rules.has_uploads() {
         round.uploads().await?;
     }
-    round.note.done = true;
-    round.tell().await?;
+    round.lease.record.done = true;
+    round.renew_lease().await?;
     Ok(round.removed)
 }
 
 impl Round<'_> {
-    /// Writes the note for the others.
-    async fn tell(&mut self) -> Result<(), DomainError> {
-        self.note.seen_ms = self.env.wall_millis();
-        let json = serde_json::to_vec(&self.note).map_err(|e| DomainError::Internal(e.to_string()))?;
-        self.gateway.control.set_setting(self.bucket.id(), NOTE, Some(json)).await
+    async fn renew_lease(&mut self) -> Result<(), DomainError> {
+        self.lease.renew(&self.gateway.control, self.env.wall_millis()).await
     }
 
     async fn rest(&mut self) -> Result<(), DomainError> {
         self.pace.rest().await;
-        if self.env.wall_millis() > self.note.seen_ms + SIGN_OF_LIFE_MS { self.tell().await } else { Ok(()) }
+        if self.lease.needs_renewal(self.env.wall_millis()) { self.renew_lease().await } else { Ok(()) }
     }
 
     async fn versions(&mut self) -> Result<(), DomainError> {
@@ -271,5 +278,27 @@ impl Round<'_> {
             }
             self.rest().await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_of_a_release_0_2_gateway_is_respected() {
+        let is_due_after = |done: bool, (day, rules): (u64, &str), now_ms| {
+            let json = format!(r#"{{"day":7,"rules":"a","seen_ms":1000,"done":{done}}}"#);
+            let record: RoundRecord = serde_json::from_str(&json).unwrap();
+            assert_eq!(serde_json::to_string(&record).unwrap(), json);
+            let mut settings = SettingsRow::default();
+            settings.documents.entry(10_000).or_default().value = Some(json.into_bytes().into());
+            is_due(&settings, &RoundRecord { day, rules: rules.to_owned(), ..record }, now_ms)
+        };
+        assert!(!is_due_after(false, (7, "a"), 3_600_999), "the round is running");
+        assert!(is_due_after(false, (7, "a"), 3_601_000), "the lease has expired");
+        assert!(!is_due_after(true, (7, "a"), 3_601_000), "the round is done");
+        assert!(is_due_after(true, (8, "a"), 1000), "it is another day");
+        assert!(is_due_after(false, (7, "b"), 1000), "the rules have changed");
     }
 }

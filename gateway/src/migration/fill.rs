@@ -6,7 +6,9 @@
 
 use super::origin;
 use super::progress::{self, Progress};
-use crate::domain::{Bucket, DomainError, Fetched, Gateway, Keeps, ListStart, Origin};
+use crate::domain::{
+    Bucket, DomainError, Fetched, Gateway, Keeps, Lease, LeaseRecord as _, ListStart, Origin,
+};
 use crate::overlay::history::{History, histories, is_complete, sole_version};
 use crate::overlay::local::versions_of;
 use crate::overlay::remote::{Tokens, unexpected};
@@ -30,9 +32,6 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_mins(10);
 /// Objects that a gateway fetches at once. Memory for uploads is claimed for each, so that clients come first when it gets scarce.
 const CONCURRENT_FETCHES: usize = 32;
-const HEARTBEAT: Duration = Duration::from_secs(10);
-/// The share of a gateway that has sent no heartbeat for this long goes to the others.
-const HEARTBEAT_TIMEOUT_MS: u64 = 60_000;
 /// Failures that a gateway's progress names.
 const NAMED_FAILURES: usize = 20;
 
@@ -199,7 +198,7 @@ impl Round<'_> {
     /// Sends heartbeats however long a page takes. Ends when the round is no longer for the current settings.
     async fn beat_while_current(&self) {
         loop {
-            tokio::time::sleep(HEARTBEAT).await;
+            tokio::time::sleep(Progress::RENEW_INTERVAL).await;
             match self.heartbeat().await {
                 Ok(Some(_)) => {}
                 Ok(None) => return,
@@ -222,12 +221,11 @@ impl Round<'_> {
             return Ok(None);
         }
         let now_ms = self.env.wall_millis();
-        let mine = Progress { seen_ms: now_ms, ..self.state.lock().progress.clone() };
-        progress::write(self.gateway, self.bucket.id(), self.me, &mine).await?;
+        let mut mine = Lease::new(self.bucket.id(), self.me, self.state.lock().progress.clone());
+        mine.renew(&self.gateway.control, now_ms).await?;
         let Some(settings) = current().await? else { return Ok(None) };
-        let mut alive = progress::of_gateways(&settings.row);
-        alive.retain(|_, done| done.seen_ms.saturating_add(HEARTBEAT_TIMEOUT_MS) > now_ms);
-        alive.insert(self.me, mine);
+        let mut alive = progress::of_live_gateways(&settings.row, now_ms);
+        alive.insert(self.me, mine.record);
         let state = &mut *self.state.lock();
         state.members_changed |= !state.members.iter().eq(alive.keys());
         state.members = alive.keys().copied().collect();

@@ -16,7 +16,7 @@ pub enum Status {
 }
 
 impl Setting for Accelerate {
-    const NUMBER: u16 = 3;
+    const NUMBER: u16 = super::number::ACCELERATE;
     const NAME: &'static str = "accelerate";
     const ELEMENT: &'static str = "AccelerateConfiguration";
 

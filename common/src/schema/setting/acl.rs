@@ -254,7 +254,7 @@ impl From<AccessList> for String {
 }
 
 impl Setting for Acl {
-    const NUMBER: u16 = 10;
+    const NUMBER: u16 = super::number::ACL;
     const NAME: &'static str = "acl";
     const ELEMENT: &'static str = "AccessControlPolicy";
 

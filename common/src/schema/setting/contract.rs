@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 /// A bucket setting. Its fields are named as the elements of S3's XML, in JSON too.
 pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Names it where it is stored. Never reuse one.
+    /// Identifies it in storage. Allocated in [`number`](super::number).
     const NUMBER: u16;
     /// Its query parameter in S3, its field in JSON and its word on the command line.
     const NAME: &'static str;

@@ -31,7 +31,7 @@ pub struct CorsRule {
 }
 
 impl Setting for Cors {
-    const NUMBER: u16 = 4;
+    const NUMBER: u16 = super::number::CORS;
     const NAME: &'static str = "cors";
     const ELEMENT: &'static str = "CORSConfiguration";
 

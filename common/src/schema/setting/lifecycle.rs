@@ -110,7 +110,7 @@ pub struct Aged<'a> {
 }
 
 impl Setting for Lifecycle {
-    const NUMBER: u16 = 12;
+    const NUMBER: u16 = super::number::LIFECYCLE;
     const NAME: &'static str = "lifecycle";
     const ELEMENT: &'static str = "LifecycleConfiguration";
 

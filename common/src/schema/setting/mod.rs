@@ -1,6 +1,6 @@
 //! Settings of a bucket: documents, each of which one file here describes. Format 1.
 //!
-//! To add one: its file, its two lines below, its operations in `gateway::s3::operations`. Everything else treats all alike:
+//! To add one: its file, its [`number`], its two lines below, its operations in `gateway::s3::operations`. Everything else treats all alike:
 //! S3, the administration interface and the command line read and write them by one way, and storage nodes keep and merge
 //! documents that they don't know, the later one of each number.
 //!
@@ -12,6 +12,7 @@ mod acl;
 mod contract;
 mod cors;
 mod lifecycle;
+pub mod number;
 mod object_lock;
 mod origin;
 mod ownership;

@@ -39,7 +39,7 @@ pub struct DefaultRetention {
 }
 
 impl Setting for ObjectLock {
-    const NUMBER: u16 = 11;
+    const NUMBER: u16 = super::number::OBJECT_LOCK;
     const NAME: &'static str = "object-lock";
     const ELEMENT: &'static str = "ObjectLockConfiguration";
 

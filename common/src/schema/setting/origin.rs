@@ -48,7 +48,7 @@ impl fmt::Debug for Origin {
 }
 
 impl Setting for Origin {
-    const NUMBER: u16 = 14;
+    const NUMBER: u16 = super::number::ORIGIN;
     const NAME: &'static str = "origin";
     const ELEMENT: &'static str = "Origin";
 

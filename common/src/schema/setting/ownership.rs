@@ -49,7 +49,7 @@ impl OwnershipControls {
 }
 
 impl Setting for OwnershipControls {
-    const NUMBER: u16 = 7;
+    const NUMBER: u16 = super::number::OWNERSHIP;
     const NAME: &'static str = "ownershipControls";
     const ELEMENT: &'static str = "OwnershipControls";
 

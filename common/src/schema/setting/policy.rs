@@ -21,7 +21,7 @@ impl BucketPolicy {
 }
 
 impl Setting for BucketPolicy {
-    const NUMBER: u16 = 5;
+    const NUMBER: u16 = super::number::POLICY;
     const NAME: &'static str = "policy";
     const ELEMENT: &'static str = "Policy";
 

@@ -18,7 +18,7 @@ pub struct PublicAccessBlock {
 }
 
 impl Setting for PublicAccessBlock {
-    const NUMBER: u16 = 6;
+    const NUMBER: u16 = super::number::PUBLIC_ACCESS;
     const NAME: &'static str = "publicAccessBlock";
     const ELEMENT: &'static str = "PublicAccessBlockConfiguration";
 

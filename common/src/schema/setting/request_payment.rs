@@ -16,7 +16,7 @@ pub enum Payer {
 }
 
 impl Setting for RequestPayment {
-    const NUMBER: u16 = 2;
+    const NUMBER: u16 = super::number::REQUEST_PAYMENT;
     const NAME: &'static str = "requestPayment";
     const ELEMENT: &'static str = "RequestPaymentConfiguration";
 

@@ -39,7 +39,7 @@ pub struct Schedule {
 }
 
 impl Setting for Snapshots {
-    const NUMBER: u16 = 13;
+    const NUMBER: u16 = super::number::SNAPSHOTS;
     const NAME: &'static str = "snapshots";
     const ELEMENT: &'static str = "Snapshots";
 

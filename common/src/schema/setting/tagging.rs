@@ -33,7 +33,7 @@ pub struct Tag {
 }
 
 impl Setting for Tagging {
-    const NUMBER: u16 = 1;
+    const NUMBER: u16 = super::number::TAGGING;
     const NAME: &'static str = "tagging";
     const ELEMENT: &'static str = "Tagging";
 

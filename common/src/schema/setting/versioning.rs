@@ -25,7 +25,7 @@ pub enum MfaDelete {
 }
 
 impl Setting for Versioning {
-    const NUMBER: u16 = 9;
+    const NUMBER: u16 = super::number::VERSIONING;
     const NAME: &'static str = "versioning";
     const ELEMENT: &'static str = "VersioningConfiguration";
 

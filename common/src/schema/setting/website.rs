@@ -98,7 +98,7 @@ pub struct Elsewhere {
 }
 
 impl Setting for Website {
-    const NUMBER: u16 = 8;
+    const NUMBER: u16 = super::number::WEBSITE;
     const NAME: &'static str = "website";
     const ELEMENT: &'static str = "WebsiteConfiguration";
 

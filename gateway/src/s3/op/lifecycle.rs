@@ -1,11 +1,12 @@
 //! The rules by which a bucket's objects come of age, and what answers say of that.
 
 use super::{Context, set, setting};
-use crate::domain::{Bucket, Gateway, TRANSITION_MINIMUM};
+use crate::domain::{Bucket, Gateway};
 use crate::http::{date, percent};
 use crate::s3::S3Response;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::tags::tags_of;
+use hayloft_common::schema::setting::number::TRANSITION_MINIMUM;
 use hayloft_common::schema::setting::{Aged, Lifecycle};
 use std::sync::Arc;
 

@@ -1,0 +1,51 @@
+//! Allocates the numbers under which documents are stored in a bucket's [`SettingsRow`](super::SettingsRow).
+//!
+//! Numbers are part of the stored format: never change or reuse one. Those below 10,000 are settings, which users write. The
+//! others are internal records of gateways, which no API shows as a setting.
+
+use std::ops::Range;
+
+/// Defines the constants, and fails to compile unless they ascend, which rules out duplicates.
+macro_rules! numbers {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
+        $($(#[$doc])* pub const $name: u16 = $number;)*
+
+        const _: () = {
+            let all = [$($name,)* MIGRATION_LEASES.start];
+            let mut i = 1;
+            while i < all.len() {
+                assert!(all[i - 1] < all[i], "setting numbers must be unique and listed in ascending order");
+                i += 1;
+            }
+        };
+    };
+}
+
+numbers! {
+    TAGGING = 1,
+    REQUEST_PAYMENT = 2,
+    ACCELERATE = 3,
+    CORS = 4,
+    POLICY = 5,
+    PUBLIC_ACCESS = 6,
+    OWNERSHIP = 7,
+    WEBSITE = 8,
+    VERSIONING = 9,
+    ACL = 10,
+    OBJECT_LOCK = 11,
+    LIFECYCLE = 12,
+    SNAPSHOTS = 13,
+    ORIGIN = 14,
+    /// The lease of the gateway that applies the lifecycle rules.
+    LIFECYCLE_LEASE = 10_000,
+    /// The period of enabled versioning in which the bucket was found empty, so that it has no version `null`.
+    NO_NULL = 10_001,
+    /// The `x-amz-transition-default-minimum-object-size` that came with the lifecycle rules, unless it is the default. It is
+    /// not a field of the rules, because release 0.2 refuses rules with unknown fields.
+    TRANSITION_MINIMUM = 10_012,
+    /// The result of the last probe or verification of a migration.
+    MIGRATION_FINDINGS = 10_014,
+}
+
+/// One lease for each gateway that takes part in a migration.
+pub const MIGRATION_LEASES: Range<u16> = 20_000..30_000;
