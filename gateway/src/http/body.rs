@@ -3,7 +3,7 @@
 //! Nothing is read before the handler polls: so `Expect: 100-continue` is answered only when the body is
 //! wanted, and back-pressure reaches the client. Nothing is buffered here.
 
-use super::pace::Pace;
+use super::stall::StallTimer;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;
@@ -50,14 +50,14 @@ impl ReadToEnd {
 pub fn incoming(body: Incoming, stall: Duration) -> (RequestBody, ReadToEnd) {
     let ended = ReadToEnd::default();
     ended.note(body.is_end_stream());
-    (Box::pin(IncomingStream { body, ended: ended.clone(), stall, pace: Pace::new(stall) }), ended)
+    (Box::pin(IncomingStream { body, ended: ended.clone(), stall, timer: StallTimer::new(stall) }), ended)
 }
 
 struct IncomingStream {
     body: Incoming,
     ended: ReadToEnd,
     stall: Duration,
-    pace: Pace,
+    timer: StallTimer,
 }
 
 impl Stream for IncomingStream {
@@ -75,7 +75,7 @@ impl Stream for IncomingStream {
                         }
                         Some(Ok(frame)) => match frame.into_data() {
                             Ok(data) if !data.is_empty() => {
-                                self.pace.moved(data.len());
+                                self.timer.moved(data.len());
                                 self.ended.0.1.fetch_add(data.len() as u64, Ordering::Relaxed);
                                 return Poll::Ready(Some(Ok(data)));
                             }
@@ -85,7 +85,7 @@ impl Stream for IncomingStream {
                     }
                 }
                 Poll::Pending => {
-                    ready!(self.pace.poll(cx));
+                    ready!(self.timer.poll(cx));
                     return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
                 }
             }

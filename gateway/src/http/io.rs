@@ -3,13 +3,13 @@
 //!
 //! - A connection may idle for `idle` behind its last request, whatever is said on it meanwhile (HTTP/2 pings). Then it is
 //!   asked to close. A request's head must come within `head`.
-//! - Who reads an answer too slowly is cut off (`super::pace`).
+//! - Who reads an answer too slowly is cut off (`super::stall`).
 //! - A client that waits to be asked for its body (`Expect: 100-continue`) is asked even if the body is empty, which hyper
 //!   doesn't do: some clients else take the next answer on the connection for one to the request before.
 //! - Closing lingers: data that still comes in is read and dropped for a moment, since closing a TCP
 //!   socket with unread data resets it, and the client would lose the error we just sent.
 
-use super::pace::Pace;
+use super::stall::StallTimer;
 use hayloft_common::env::BoxStream;
 use std::io;
 use std::pin::Pin;
@@ -150,7 +150,7 @@ pub struct ConnectionIo {
     begun: usize,
     /// HTTP/2 has no heads to wait for; its connections begin with `PRI`.
     greeting: usize,
-    writing: Pace,
+    writing: StallTimer,
     linger: Watchdog,
     swallowed: usize,
     /// What is left of a [`CONTINUE`] under way.
@@ -167,7 +167,7 @@ impl ConnectionIo {
             head: Watchdog::new(limits.head),
             begun: 0,
             greeting: 0,
-            writing: Pace::new(limits.stall),
+            writing: StallTimer::new(limits.stall),
             linger: Watchdog::new(LINGER),
             swallowed: 0,
             interim: &[],
@@ -281,7 +281,7 @@ impl AsyncWrite for ConnectionIo {
         this.activity.writing.store(false, Ordering::Relaxed);
         let result = Pin::new(&mut this.inner).poll_flush(cx);
         ready!(this.watch_write(cx, result))?;
-        this.writing.rest();
+        this.writing.reset();
         Poll::Ready(Ok(()))
     }
 

@@ -7,16 +7,16 @@
 pub mod body;
 pub mod client;
 pub mod conditional;
+mod connection_limit;
 pub mod date;
 pub mod io;
 pub mod observe;
-mod pace;
 pub mod percent;
-mod places;
 pub mod proxies;
 pub mod query;
 pub mod range;
 pub mod server;
+mod stall;
 pub mod tls;
 mod trust;
 pub mod vhost;

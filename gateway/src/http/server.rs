@@ -5,10 +5,10 @@
 //! a shutdown that lets requests finish. What a request means is the [`Handler`]'s business.
 
 use super::body::{self, ReadToEnd, RequestBody, ResponseBody};
+use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
 use super::date;
 use super::io::{Active, ConnectionIo, Limits};
 use super::observe::{Endpoint, Finished, Observer};
-use super::places::{CLOSING, Place, Places};
 use super::proxies;
 use super::tls::Tls;
 use bytes::Bytes;
@@ -175,7 +175,7 @@ impl Server {
     pub async fn run(self, stop: CancellationToken) {
         let Self { shared, listener, tls } = self;
         let ServerConfig { max_connections, max_of_one, proxies, .. } = &shared.config;
-        let places = Places::new(*max_connections, *max_of_one, proxies.clone());
+        let limiter = ConnectionLimiter::new(*max_connections, *max_of_one, proxies.clone());
         let connections = TaskTracker::new();
         // Ends what is left after the grace time.
         let kill = CancellationToken::new();
@@ -183,24 +183,24 @@ impl Server {
             let accepted = tokio::select! {
                 biased; // Stopping goes first; it happens once, so it starves nothing.
                 () = stop.cancelled() => break,
-                accepted = next_connection(listener.as_ref(), &places) => accepted,
+                accepted = next_connection(listener.as_ref(), &limiter) => accepted,
             };
             match accepted {
                 Ok((_, peer, None)) => {
                     tracing::debug!(%peer, "refused: its address has too many connections");
                 }
-                Ok((stream, peer, Some(place))) => {
+                Ok((stream, peer, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
                     // Tokens of its own: they are looked at, under their lock, whenever the connection moves.
                     let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
-                        let serve = serve_connection(ours, stream, peer, tls, (&place, stop));
+                        let serve = serve_connection(ours, stream, peer, tls, (&admission, stop));
                         tokio::select! {
                             biased; // See above.
                             () = kill.cancelled() => {}
                             () = serve => {}
                         }
-                        drop(place);
+                        drop(admission);
                     });
                     shared.env.spawn("http connection", task);
                 }
@@ -224,11 +224,11 @@ impl Server {
 
 async fn next_connection(
     listener: &dyn Listener,
-    places: &Arc<Places>,
-) -> io::Result<(BoxStream, String, Option<Place>)> {
+    limiter: &Arc<ConnectionLimiter>,
+) -> io::Result<(BoxStream, String, Option<ConnectionPermit>)> {
     let accepted = listener.accept().await?;
-    let place = places.take(&accepted.from).await;
-    Ok((accepted.stream, accepted.from, place))
+    let admission = limiter.acquire(&accepted.from).await;
+    Ok((accepted.stream, accepted.from, admission))
 }
 
 /// hyper's tasks go through the task seam.
@@ -252,7 +252,7 @@ async fn serve_connection(
     stream: BoxStream,
     peer: String,
     tls: Option<Arc<rustls::ServerConfig>>,
-    (place, stop): (&Place, CancellationToken),
+    (admission, stop): (&ConnectionPermit, CancellationToken),
 ) {
     let config = &shared.config;
     let is_tls = tls.is_some();
@@ -273,7 +273,7 @@ async fn serve_connection(
             }
         }
     };
-    let activity = place.activity.clone();
+    let activity = admission.activity.clone();
     let closing = activity.closing.clone();
     let (idle, head, stall) = (config.idle_timeout, config.header_timeout, config.stall_timeout);
     let io = ConnectionIo::new(stream, Arc::clone(&activity), Limits { idle, head, stall });
@@ -304,7 +304,7 @@ async fn serve_connection(
         }
         () = closing.cancelled() => {
             connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(CLOSING, connection).await.unwrap_or(Ok(()))
+            tokio::time::timeout(CLOSE_GRACE_PERIOD, connection).await.unwrap_or(Ok(()))
         }
         result = connection.as_mut() => result,
     };

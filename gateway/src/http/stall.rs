@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// See the module's head.
-pub(super) struct Pace {
+pub(super) struct StallTimer {
     limit: Duration,
     /// Made at the first wait: most bodies never let us.
     sleep: Option<Pin<Box<Sleep>>>,
@@ -20,7 +20,7 @@ pub(super) struct Pace {
     moved: usize,
 }
 
-impl Pace {
+impl StallTimer {
     pub(super) fn new(limit: Duration) -> Self {
         Self { limit, sleep: None, since: None, waited: Duration::ZERO, moved: 0 }
     }
@@ -32,12 +32,12 @@ impl Pace {
         }
         self.moved += bytes;
         if self.moved >= LEAST_BYTES {
-            self.rest();
+            self.reset();
         }
     }
 
     /// Nothing is waited for.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn reset(&mut self) {
         (self.since, self.waited, self.moved) = (None, Duration::ZERO, 0);
     }
 
@@ -63,22 +63,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn drops_do_not_keep_a_connection_but_our_own_pauses_do_not_end_it() {
-        let mut pace = Pace::new(LIMIT);
+        let mut timer = StallTimer::new(LIMIT);
         let mut drops = 0;
         // One byte every ten seconds.
-        while timeout(LIMIT / 6, poll_fn(|cx| pace.poll(cx))).await.is_err() {
-            pace.moved(1);
+        while timeout(LIMIT / 6, poll_fn(|cx| timer.poll(cx))).await.is_err() {
+            timer.moved(1);
             drops += 1;
         }
         assert!((5..=6).contains(&drops), "{drops}");
 
-        let mut pace = Pace::new(LIMIT);
+        let mut timer = StallTimer::new(LIMIT);
         for _ in 0..10 {
-            pace.moved(1);
+            timer.moved(1);
             sleep(LIMIT).await;
         }
-        assert!(timeout(LIMIT / 2, poll_fn(|cx| pace.poll(cx))).await.is_err(), "we did not wait");
-        pace.moved(LEAST_BYTES);
-        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| pace.poll(cx))).await.is_err(), "enough has come");
+        assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "we did not wait");
+        timer.moved(LEAST_BYTES);
+        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "enough has come");
     }
 }
