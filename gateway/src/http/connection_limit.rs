@@ -51,7 +51,8 @@ pub(super) struct ConnectionLimiter {
     /// Trusted proxies are exempt from the per-address limit, because all their clients share one address.
     proxies: Vec<Network>,
     open: Mutex<Connections>,
-    changed: Notify,
+    /// Notified when a connection closes or becomes idle. Only the port's accept loop waits for it.
+    changed: Arc<Notify>,
 }
 
 /// A connection's slot, which is released on drop.
@@ -63,7 +64,7 @@ pub(super) struct ConnectionPermit {
 
 impl ConnectionLimiter {
     pub(super) fn new(limit: usize, per_address_limit: usize, proxies: Vec<Network>) -> Arc<Self> {
-        Arc::new(Self { limit, per_address_limit, proxies, open: Mutex::default(), changed: Notify::new() })
+        Arc::new(Self { limit, per_address_limit, proxies, open: Mutex::default(), changed: Arc::default() })
     }
 
     /// Acquires a slot for a connection from `peer`, waiting if the port is at its limit and no connection is idle. Returns `None` if
@@ -81,7 +82,7 @@ impl ConnectionLimiter {
                 }
                 // An evicted connection closes soon, so its replacement is admitted at once. Twice the limit is the hard cap.
                 if open.all.len() < 2 * self.limit && open.try_admit(self.limit, open.all.len(), None) {
-                    let (number, activity) = (open.next, Arc::new(Activity::default()));
+                    let (number, activity) = (open.next, Arc::new(Activity::new(self.changed.clone())));
                     open.next += 1;
                     open.all.insert(number, (origin, activity.clone()));
                     if let Some(origin) = origin {
@@ -147,6 +148,19 @@ mod tests {
         assert!(limiter.acquire("192.0.2.9:1").await.is_some());
         drop((three, other, last));
         assert_eq!(limiter.len(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_connection_is_admitted_when_another_becomes_idle() {
+        let limiter = ConnectionLimiter::new(1, 1, Vec::new());
+        let first = limiter.acquire("192.0.2.1:1").await.unwrap();
+        let (request, other_request) = (first.activity.begin(), first.activity.begin());
+        let mut waiting = std::pin::pin!(limiter.acquire("192.0.2.2:1"));
+        drop(other_request);
+        assert!(timeout(SOON, &mut waiting).await.is_err(), "one request is still in progress");
+        drop(request);
+        assert!(matches!(timeout(SOON, &mut waiting).await, Ok(Some(_))));
+        assert!(first.activity.closing.is_cancelled());
     }
 
     #[tokio::test]

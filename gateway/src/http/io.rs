@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -45,13 +46,15 @@ pub struct Activity {
     writing: AtomicBool,
     /// [`CONTINUE`] is to go before the next answer.
     owes_continue: AtomicBool,
+    /// Wakes the connection limiter, which may be waiting for a connection that it can evict.
+    on_idle: Arc<Notify>,
 }
 
 /// One request under way; ends when dropped.
 pub struct Active(Arc<Activity>);
 
-impl Default for Activity {
-    fn default() -> Self {
+impl Activity {
+    pub(super) fn new(on_idle: Arc<Notify>) -> Self {
         Self {
             requests: AtomicUsize::new(0),
             begun: AtomicUsize::new(0),
@@ -60,11 +63,10 @@ impl Default for Activity {
             closing: CancellationToken::new(),
             writing: AtomicBool::new(false),
             owes_continue: AtomicBool::new(false),
+            on_idle,
         }
     }
-}
 
-impl Activity {
     /// Marks the start of a request.
     pub fn begin(self: &Arc<Self>) -> Active {
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -93,7 +95,10 @@ impl Activity {
 impl Drop for Active {
     fn drop(&mut self) {
         self.0.ended.store(self.0.opened.elapsed().as_millis() as u64, Ordering::Relaxed);
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
+        if self.0.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
+            // With no waiter and a wake-up already stored, as is usual below the limit, this takes no lock.
+            self.0.on_idle.notify_one();
+        }
     }
 }
 
@@ -318,7 +323,7 @@ mod tests {
 
     fn pair() -> (ConnectionIo, tokio::io::DuplexStream, Arc<Activity>) {
         let (ours, theirs) = tokio::io::duplex(64);
-        let activity = Arc::new(Activity::default());
+        let activity = Arc::new(Activity::new(Arc::default()));
         let limits = Limits { idle: IDLE, head: HEAD, stall: STALL };
         (ConnectionIo::new(Box::new(ours), Arc::clone(&activity), limits), theirs, activity)
     }
