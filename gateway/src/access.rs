@@ -3,7 +3,7 @@
 //! A denial by the policy counts more than anything; otherwise one permission is enough, wherever it stands. Whoever owns a
 //! bucket can always change its policy, or nobody could mend one that shuts everybody out.
 
-use hayloft_common::policy::{Evaluation, Policy, Region, Verdict, Wish};
+use hayloft_common::policy::{Evaluation, Policy, PolicyQuery, Region, Verdict};
 use hayloft_common::schema::setting::{
     AccessList, Acl, BucketPolicy, ObjectOwnership, OwnershipControls, Permission, PublicAccessBlock, Setting,
 };
@@ -30,7 +30,7 @@ const OF_OBJECTS: &[&str] = &[
     "s3:PutObjectVersionAcl",
 ];
 /// What an owner can't be denied.
-const MENDING: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
+const POLICY_ACTIONS: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// The name of an object's ACL among its stored headers. It is never returned with them.
 pub const ACL: &str = "x-amz-acl";
@@ -57,7 +57,7 @@ pub enum Answer {
     Yes,
     No,
     /// If the object's own ACL says so ([`Rules::opens`]).
-    AskObject,
+    CheckObjectAcl,
     /// If nothing is written over: as `If-None-Match: *` says.
     IfNew,
 }
@@ -97,61 +97,62 @@ impl Rules {
     }
 
     /// Decides one action, and says what allows it. `given`: the rights of the key; `is_enough`: whether they cover the action.
-    pub fn ask(
+    pub fn evaluate(
         &self,
-        wish: &Wish<'_>,
+        query: &PolicyQuery<'_>,
         given: Permissions,
         is_enough: bool,
         request: &Evaluation<'_>,
     ) -> (Answer, Option<Basis>) {
         let allowed = |basis| (Answer::Yes, Some(basis));
-        if given.owner && MENDING.contains(&wish.action) {
+        if given.owner && POLICY_ACTIONS.contains(&query.action) {
             return allowed(Basis::KeyRights);
         }
         let verdict = self
             .policy
             .as_ref()
-            .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), wish, request));
+            .map_or(Verdict::Silent, |policy| policy.evaluate(policy.bucket(), query, request));
         match verdict {
             Verdict::Denied => return (Answer::No, None),
             _ if is_enough => return allowed(Basis::KeyRights),
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
             Verdict::Allowed | Verdict::Silent => {}
         }
-        let of_bucket = OF_BUCKETS.iter().find(|(action, _)| *action == wish.action);
+        let of_bucket = OF_BUCKETS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
-        } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, wish.key)) {
+        } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, query.key)) {
             allowed(Basis::BucketAcl)
-        } else if OF_OBJECTS.contains(&wish.action) && (wish.key.is_some() || !self.block.ignore_public_acls)
+        } else if OF_OBJECTS.contains(&query.action)
+            && (query.key.is_some() || !self.block.ignore_public_acls)
         {
-            (Answer::AskObject, None)
+            (Answer::CheckObjectAcl, None)
         } else {
             (Answer::No, None)
         }
     }
 
-    /// The sets of objects for which [`Rules::ask`] may answer differently.
-    pub fn regions(&self, wish: &Wish<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
-        self.policy.as_ref().map(|policy| policy.regions(wish, request, limit)).unwrap_or_default()
+    /// The sets of objects for which [`Rules::evaluate`] may answer differently.
+    pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
+        self.policy.as_ref().map(|policy| policy.regions(query, request, limit)).unwrap_or_default()
     }
 
     /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
-    pub fn could_allow(&self, wish: &Wish<'_>) -> bool {
+    pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         let by_acl = |(action, permission): &(&str, Permission)| {
-            *action == wish.action && self.opens(&self.acl, *permission, wish.key)
+            *action == query.action && self.opens(&self.acl, *permission, query.key)
         };
-        self.policy_could_allow(wish)
+        self.policy_could_allow(query)
             || OF_BUCKETS.iter().any(by_acl)
-            || (!self.without_acls && OF_OBJECTS.contains(&wish.action))
+            || (!self.without_acls && OF_OBJECTS.contains(&query.action))
     }
 
     pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
         self.opens(&self.acl, Permission::Write, key)
     }
 
-    pub fn policy_could_allow(&self, wish: &Wish<'_>) -> bool {
-        self.policy.as_ref().is_some_and(|policy| policy.could_allow(wish))
+    pub fn policy_could_allow(&self, query: &PolicyQuery<'_>) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.could_allow(query))
     }
 
     /// Whether the bucket's policy has to know an object's tags.
@@ -220,7 +221,7 @@ mod tests {
 
     const NONE: Permissions = Permissions { read: false, write: false, owner: false };
 
-    fn ask(
+    fn evaluate(
         rules: &Rules,
         key: Option<&str>,
         given: Permissions,
@@ -228,7 +229,14 @@ mod tests {
         object: Option<&str>,
     ) -> Answer {
         let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        rules.ask(&Wish { key, action, object }, given, is_enough, &Evaluation::new(&Nothing, MAX_STEPS)).0
+        rules
+            .evaluate(
+                &PolicyQuery { key, action, object },
+                given,
+                is_enough,
+                &Evaluation::new(&Nothing, MAX_STEPS),
+            )
+            .0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {
@@ -243,10 +251,10 @@ mod tests {
     fn without_settings_only_rights_count() {
         let rules = Rules::default();
         let reader = Permissions { read: true, ..NONE };
-        assert_eq!(ask(&rules, Some("k"), reader, "s3:GetObject", Some("a")), Answer::Yes);
-        assert_eq!(ask(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
-        assert_eq!(ask(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
-        assert_eq!(ask(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::AskObject);
+        assert_eq!(evaluate(&rules, Some("k"), reader, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::CheckObjectAcl);
         let opens = |acl, key| rules.opens(&AccessList::Canned(acl), Permission::Read, key);
         assert!(!opens(CannedAcl::Private, Some("k")));
         assert!(opens(CannedAcl::PublicRead, None));
@@ -255,10 +263,10 @@ mod tests {
     #[test]
     fn a_denial_stops_everybody_but_the_owner_who_mends_it() {
         let rules = Rules { policy: Some(policy("Deny", "s3:*")), ..Rules::default() };
-        assert_eq!(ask(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
-        assert_eq!(ask(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
+        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
         let writer = Permissions { owner: false, ..Permissions::ALL };
-        assert_eq!(ask(&rules, Some("k"), writer, "s3:DeleteBucketPolicy", None), Answer::No);
+        assert_eq!(evaluate(&rules, Some("k"), writer, "s3:DeleteBucketPolicy", None), Answer::No);
     }
 
     #[test]
@@ -268,10 +276,10 @@ mod tests {
             acl: AccessList::Canned(CannedAcl::PublicReadWrite),
             ..Rules::default()
         };
-        assert_eq!(ask(&open(), None, NONE, "s3:GetObject", Some("a")), Answer::Yes);
-        assert_eq!(ask(&open(), None, NONE, "s3:ListBucket", None), Answer::Yes);
-        assert_eq!(ask(&open(), None, NONE, "s3:DeleteObject", Some("a")), Answer::Yes);
-        assert_eq!(ask(&open(), None, NONE, "s3:DeleteBucket", None), Answer::No);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:ListBucket", None), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteBucket", None), Answer::No);
         let all = PublicAccessBlock {
             block_public_acls: true,
             ignore_public_acls: true,
@@ -279,10 +287,10 @@ mod tests {
             restrict_public_buckets: true,
         };
         let closed = Rules { block: all, ..open() };
-        assert_eq!(ask(&closed, None, NONE, "s3:GetObject", Some("a")), Answer::No);
-        assert_eq!(ask(&closed, None, NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(evaluate(&closed, None, NONE, "s3:GetObject", Some("a")), Answer::No);
+        assert_eq!(evaluate(&closed, None, NONE, "s3:ListBucket", None), Answer::No);
         let writer = Permissions { write: true, ..NONE };
-        assert_eq!(ask(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
         let public = AccessList::Canned(CannedAcl::PublicRead);
         assert!(!closed.opens(&public, Permission::Read, None));
         assert_eq!(closed.takes_acl(&public), Err(AclRefusal::Public));
@@ -292,7 +300,7 @@ mod tests {
         assert_eq!(closed.takes_acl(&chosen), Ok(()));
         assert!(!closed.takes_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };
-        assert_eq!(ask(&enforced, None, NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(evaluate(&enforced, None, NONE, "s3:ListBucket", None), Answer::No);
         assert_eq!(enforced.takes_acl(&AccessList::PRIVATE), Err(AclRefusal::SwitchedOff));
     }
 }

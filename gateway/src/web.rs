@@ -113,7 +113,7 @@ impl Web {
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
         let requester =
-            Requester::new(Caller::stranger(), &parts.headers, info, self.env.wall_millis() / 1000);
+            Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
         Ok(Visit { gateway: &self.gateway, parts, info, host, bucket, site, requester })
     }
 }

@@ -5,7 +5,7 @@ use super::condition::Condition;
 use super::evaluation::{Evaluation, MAX_STEPS};
 use super::json::Json;
 use super::pattern::Pattern;
-use super::{ACCOUNT, Facts, PolicyError, Verdict, Wish};
+use super::{ACCOUNT, Facts, PolicyError, PolicyQuery, Verdict};
 
 const VERSION: &str = "2012-10-17";
 const ARN: &str = "arn:aws:s3:::";
@@ -105,13 +105,13 @@ impl Policy {
     }
 
     /// What it says to a wish. A denial counts more than any permission.
-    pub fn judge(&self, wish: &Wish<'_>, facts: &dyn Facts) -> Verdict {
-        self.judge_in(&self.bucket, wish, facts)
+    pub fn judge(&self, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+        self.judge_in(&self.bucket, query, facts)
     }
 
     /// The same for a session policy, whose caller uses this name for the bucket.
-    pub fn judge_in(&self, bucket: &str, wish: &Wish<'_>, facts: &dyn Facts) -> Verdict {
-        self.evaluate(bucket, wish, &Evaluation::new(facts, MAX_STEPS))
+    pub fn judge_in(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+        self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
     }
 
     /// The name that the resources of a bucket policy use for its bucket.
@@ -120,11 +120,11 @@ impl Policy {
     }
 
     /// As [`Policy::judge_in`], within a step limit that several evaluations share. Exceeding it is a denial.
-    pub fn evaluate(&self, bucket: &str, wish: &Wish<'_>, request: &Evaluation<'_>) -> Verdict {
+    pub fn evaluate(&self, bucket: &str, query: &PolicyQuery<'_>, request: &Evaluation<'_>) -> Verdict {
         // K2V items are not objects: a statement covers them if it covers the bucket, or all of its objects.
-        let resources = match wish.object {
+        let resources = match query.object {
             Some(object) => vec![format!("{bucket}/{object}")],
-            None if wish.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
+            None if query.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
             None => vec![bucket.to_owned()],
         };
         let mut verdict = Verdict::Silent;
@@ -139,7 +139,7 @@ impl Policy {
             };
             // Conditions may cost most, so they come last.
             let applies = (is_denial || verdict == Verdict::Silent)
-                && self.concerns(statement, wish)
+                && self.concerns(statement, query)
                 && statement.resources.has(matches)
                 && statement.conditions.iter().all(holds);
             match statement.effect {
@@ -153,30 +153,30 @@ impl Policy {
     }
 
     /// Whether any statement allows this caller this action, on any resource and under any condition.
-    pub fn could_allow(&self, wish: &Wish<'_>) -> bool {
+    pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         self.statements
             .iter()
-            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, wish))
+            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, query))
     }
 
     /// Whether a statement is about this caller and this action.
     ///
     /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
     /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
-    pub(super) fn concerns(&self, statement: &Statement, wish: &Wish<'_>) -> bool {
-        if !statement.principals.include(wish.key, statement.effect) {
+    pub(super) fn concerns(&self, statement: &Statement, query: &PolicyQuery<'_>) -> bool {
+        if !statement.principals.include(query.key, statement.effect) {
             return false;
         }
         let listed = &statement.actions;
         let names = |action| listed.has(|pattern| actions::is_named(pattern, action));
-        match (actions::nearest_in_s3(wish.action), statement.effect) {
-            (None, _) => names(wish.action),
-            (Some(nearest), Effect::Deny) => names(wish.action) || (!listed.but && names(nearest)),
+        match (actions::nearest_in_s3(query.action), statement.effect) {
+            (None, _) => names(query.action),
+            (Some(nearest), Effect::Deny) => names(query.action) || (!listed.but && names(nearest)),
             (Some(_), Effect::Allow) => {
                 let is_session = self.bucket.is_empty();
                 let allows = |pattern: &Pattern| {
                     (is_session || pattern.starts_with(actions::K2V))
-                        && actions::is_named(pattern, wish.action)
+                        && actions::is_named(pattern, query.action)
                 };
                 !listed.but && listed.patterns.iter().any(allows)
             }

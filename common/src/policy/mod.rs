@@ -55,7 +55,7 @@ pub trait Facts {
 
 /// What a caller wants.
 #[derive(Clone, Copy)]
-pub struct Wish<'a> {
+pub struct PolicyQuery<'a> {
     /// The access key's id; `None` for a caller who signed nothing.
     pub key: Option<&'a str>,
     /// Such as `s3:GetObject`.

@@ -40,11 +40,11 @@ pub fn let_create(
     key: &str,
     old: Option<&Value>,
     name: &str,
-    may: bool,
+    is_allowed: bool,
 ) -> Result<Option<Value>, serde_json::Error> {
     let sid = format!("{CREATE}{key}");
     with_statements(&sid, old, name, |arn| {
-        if !may {
+        if !is_allowed {
             return Vec::new();
         }
         let statement = |actions: Value, condition: Value| {
@@ -107,7 +107,7 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{Fact, Facts, Verdict, Wish};
+    use crate::policy::{Fact, Facts, PolicyQuery, Verdict};
     use crate::schema::setting::{BucketPolicy, Setting as _};
 
     /// A request of which this is known.
@@ -146,9 +146,9 @@ mod tests {
 
     #[test]
     fn a_key_may_write_new_names_and_prepare_them() {
-        let ask = |policy: &BucketPolicy, key, action, told: &'static [(Fact, &str)]| {
+        let evaluate = |policy: &BucketPolicy, key, action, told: &'static [(Fact, &str)]| {
             let facts = Told(told);
-            policy.read().unwrap().judge(&Wish { key: Some(key), action, object: Some("a") }, &facts)
+            policy.read().unwrap().judge(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)
         };
         const NEW: &[(Fact, &str)] =
             &[(Fact::Header("if-none-match"), "*"), (Fact::ObjectCreationOperation, "true")];
@@ -159,12 +159,12 @@ mod tests {
         assert_eq!(creators(&both), ["GK1".to_owned(), "GK2".to_owned()].into());
         let policy = read(&both);
         for key in ["GK1", "GK2"] {
-            assert_eq!(ask(&policy, key, "s3:PutObject", NEW), Verdict::Allowed);
-            assert_eq!(ask(&policy, key, "s3:PutObject", PART), Verdict::Allowed);
-            assert_eq!(ask(&policy, key, "s3:PutObject", OVER), Verdict::Silent);
-            assert_eq!(ask(&policy, key, "s3:DeleteObject", NEW), Verdict::Silent);
+            assert_eq!(evaluate(&policy, key, "s3:PutObject", NEW), Verdict::Allowed);
+            assert_eq!(evaluate(&policy, key, "s3:PutObject", PART), Verdict::Allowed);
+            assert_eq!(evaluate(&policy, key, "s3:PutObject", OVER), Verdict::Silent);
+            assert_eq!(evaluate(&policy, key, "s3:DeleteObject", NEW), Verdict::Silent);
         }
-        assert_eq!(ask(&policy, "GK3", "s3:PutObject", NEW), Verdict::Silent);
+        assert_eq!(evaluate(&policy, "GK3", "s3:PutObject", NEW), Verdict::Silent);
         let rest = let_create("GK1", Some(&both), "drop", false).unwrap().unwrap();
         assert_eq!(creators(&rest), ["GK2".to_owned()].into());
         assert_eq!(let_create("GK2", Some(&rest), "drop", false).unwrap(), None);

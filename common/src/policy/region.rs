@@ -4,7 +4,7 @@ use super::condition::Condition;
 use super::document::{Effect, Policy};
 use super::evaluation::Evaluation;
 use super::pattern::{Pattern, WILDCARD_SAMPLE};
-use super::{Wish, actions};
+use super::{PolicyQuery, actions};
 
 /// Object keys, or prefixes of listings, that match one pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,19 +49,19 @@ pub fn is_listing(action: &str) -> bool {
 
 impl Policy {
     /// The regions that the statements about this caller and action name, without [`Region::everything`]. Ends after `limit`.
-    pub fn regions(&self, wish: &Wish<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
-        if wish.action.starts_with(actions::K2V) {
+    pub fn regions(&self, query: &PolicyQuery<'_>, request: &Evaluation<'_>, limit: usize) -> Vec<Region> {
+        if query.action.starts_with(actions::K2V) {
             return Vec::new();
         }
         // `required`: a denial applies outside them, so access may exist only where they overlap with `allowed`.
         let (mut allowed, mut required, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
-        for statement in self.statements.iter().filter(|statement| self.concerns(statement, wish)) {
+        for statement in self.statements.iter().filter(|statement| self.concerns(statement, query)) {
             let mut add = |pattern: Option<Pattern>, is_negated: bool| match (statement.effect, is_negated) {
                 (Effect::Allow, false) => allowed.extend(pattern),
                 (Effect::Deny, true) => required.extend(pattern),
                 _ => excluded.extend(pattern),
             };
-            if is_listing(wish.action) {
+            if is_listing(query.action) {
                 for (patterns, is_negated) in statement.conditions.iter().filter_map(Condition::prefixes) {
                     for pattern in patterns {
                         add(pattern.with_values(request), is_negated);

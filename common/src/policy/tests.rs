@@ -27,7 +27,7 @@ fn policy(statements: &str) -> Policy {
 }
 
 fn judge(policy: &Policy, key: Option<&str>, action: &str, object: Option<&str>) -> Verdict {
-    policy.judge(&Wish { key, action, object }, &HOME)
+    policy.judge(&PolicyQuery { key, action, object }, &HOME)
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn a_denial_counts_more_than_any_permission() {
     assert_eq!(judge(&policy, Some(ANNA), "s3:DeleteObject", Some("2026/a")), Verdict::Denied);
     assert_eq!(judge(&policy, Some(ANNA), "s3:GetObject", Some("2026/a")), Verdict::Allowed);
     assert_eq!(judge(&policy, None, "s3:GetObject", Some("2025/a")), Verdict::Silent);
-    let wish = Wish { key: Some(ANNA), action: "s3:GetObject", object: Some("2025/a") };
-    assert_eq!(policy.judge(&wish, &From("192.0.2.7", false, None)), Verdict::Denied);
+    let query = PolicyQuery { key: Some(ANNA), action: "s3:GetObject", object: Some("2025/a") };
+    assert_eq!(policy.judge(&query, &From("192.0.2.7", false, None)), Verdict::Denied);
     assert!(!policy.is_public());
     assert_eq!(policy.keys().collect::<Vec<_>>(), [ANNA]);
 }
@@ -79,7 +79,7 @@ fn conditions_and_variables_see_the_request() {
              "Resource": "arn:aws:s3:::photos/home/${aws:username}/*",
              "Condition": {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}]"#,
     );
-    let list = Wish { key: None, action: "s3:ListBucket", object: None };
+    let list = PolicyQuery { key: None, action: "s3:ListBucket", object: None };
     for (from, wanted) in [
         (From("192.0.2.7", true, Some("home/anna/a")), Verdict::Allowed),
         (From("192.0.2.7", true, Some("home/bert/a")), Verdict::Silent),
@@ -176,16 +176,17 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
          "Condition": {"StringLike": {"s3:prefix": "t1/*"}}},
         {"Effect": "Allow", "Action": ["kms:Decrypt"], "Resource": "arn:aws:kms:eu-west-1:1:key/a"}]}"#;
     let policy = Policy::of_caller(text).unwrap();
-    let ask =
-        |bucket, action, object| policy.judge_in(bucket, &Wish { key: Some("k"), action, object }, &Asks);
-    assert_eq!(ask("lake", "s3:GetObject", Some("t1/a")), Verdict::Allowed);
-    assert_eq!(ask("lake", "s3:ListBucket", None), Verdict::Allowed);
+    let evaluate = |bucket, action, object| {
+        policy.judge_in(bucket, &PolicyQuery { key: Some("k"), action, object }, &Asks)
+    };
+    assert_eq!(evaluate("lake", "s3:GetObject", Some("t1/a")), Verdict::Allowed);
+    assert_eq!(evaluate("lake", "s3:ListBucket", None), Verdict::Allowed);
     for (bucket, action, object) in [
         ("lake", "s3:GetObject", Some("t2/a")),
         ("pond", "s3:GetObject", Some("t1/a")),
         ("lake", "s3:PutObject", Some("t1/a")),
     ] {
-        assert_eq!(ask(bucket, action, object), Verdict::Silent);
+        assert_eq!(evaluate(bucket, action, object), Verdict::Silent);
     }
     let with_somebody =
         br#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}"#;
@@ -248,13 +249,13 @@ impl Facts for LongHeaders {
 
 #[test]
 fn an_evaluation_beyond_the_step_limit_is_a_denial() {
-    let wish = Wish { key: None, action: "s3:GetObject", object: Some("a") };
+    let query = PolicyQuery { key: None, action: "s3:GetObject", object: Some("a") };
     for patterns in [vec!["*${aws:Referer}b".to_owned(); 100], vec!["${aws:Referer}".repeat(130)]] {
         // The condition is negated, so an aborted match would look like a fulfilled condition.
         let statement = serde_json::json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "*",
             "Condition": {"StringNotLike": {"aws:UserAgent": patterns}}});
         let request = LongHeaders(0.into());
-        assert_eq!(policy(&statement.to_string()).judge(&wish, &request), Verdict::Denied);
+        assert_eq!(policy(&statement.to_string()).judge(&query, &request), Verdict::Denied);
         assert!(request.0.get() < 100_000, "{} bytes were fetched", request.0.get());
     }
 }

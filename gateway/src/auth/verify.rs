@@ -114,7 +114,7 @@ impl SignatureVersion {
 
 impl Caller {
     /// Nobody in particular.
-    pub fn stranger() -> Self {
+    pub fn anonymous() -> Self {
         Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
     }
 }
@@ -280,7 +280,7 @@ fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Resul
 /// Nobody: what such a caller may do is for the bucket to say.
 fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
     let payload = plain_payload(headers)?.ok_or(AuthError::Anonymous)?;
-    Ok(Caller { payload, ..Caller::stranger() })
+    Ok(Caller { payload, ..Caller::anonymous() })
 }
 
 /// How the body is verified without a version 4 signature. `None`: it has signed chunks, which need one.

@@ -4,7 +4,7 @@ use super::request::{AccessRequest, Action, Values};
 use crate::access::{Answer, Basis};
 use crate::auth::session::Narrowed;
 use crate::domain::Standing;
-use hayloft_common::policy::{Evaluation, Fact, Verdict, Wish};
+use hayloft_common::policy::{Evaluation, Fact, PolicyQuery, Verdict};
 
 /// Decides all actions of a request. The error is the first action that is denied.
 pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Answer, Action> {
@@ -37,10 +37,10 @@ pub(super) fn allows(standing: &Standing, values: Values<'_>, action: Action, ob
 
 /// Whether anything could allow the action, whatever the object and the condition values are.
 pub(super) fn could_allow(standing: &Standing, request: &AccessRequest, action: Action) -> bool {
-    let wish = Wish { key: request.requester.key_id(), action: action.name, object: None };
+    let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
     request.requester.is_operator()
-        || (session(request).is_none_or(|policy| policy.could_allow(&wish))
-            && (action.right.is_in(standing.given) || standing.rules.could_allow(&wish)))
+        || (session(request).is_none_or(|policy| policy.could_allow(&query))
+            && (action.right.is_in(standing.given) || standing.rules.could_allow(&query)))
 }
 
 pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
@@ -57,13 +57,13 @@ pub(super) fn action_within(
     if request.requester.is_operator() {
         return (Answer::Yes, None);
     }
-    let wish = Wish { key: request.requester.key_id(), action: action.name, object };
+    let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
         let called = &standing.bucket.name;
         // A denial holds under every name of the bucket; otherwise an alias would get around it.
         let is_denied =
-            |name: &String| name != called && policy.evaluate(name, &wish, evaluation) == Verdict::Denied;
-        if policy.evaluate(called, &wish, evaluation) != Verdict::Allowed
+            |name: &String| name != called && policy.evaluate(name, &query, evaluation) == Verdict::Denied;
+        if policy.evaluate(called, &query, evaluation) != Verdict::Allowed
             || names(standing, request).any(is_denied)
         {
             return (Answer::No, None);
@@ -73,11 +73,11 @@ pub(super) fn action_within(
     // As in S3, whom the bucket's ACL lets write may also choose the ACL and the tags of the upload, but not lock it.
     let is_part_of_write = is_upload
         && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
-        && standing.rules.acl_allows_writes(wish.key);
+        && standing.rules.acl_allows_writes(query.key);
     let is_given = action.right.is_in(standing.given) || is_part_of_write;
-    match standing.rules.ask(&wish, standing.given, is_given, evaluation) {
+    match standing.rules.evaluate(&query, standing.given, is_given, evaluation) {
         // The ACL of the object that an upload replaces has no say about the new one.
-        (Answer::AskObject, _) if is_upload => (Answer::No, None),
+        (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
         answer => answer,
     }
 }

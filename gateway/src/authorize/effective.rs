@@ -7,7 +7,7 @@ use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
 use crate::access::{Answer, Basis};
 use crate::domain::{Right, Standing};
-use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, Region, Wish, is_listing};
+use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
 use hayloft_common::schema::KeyRow;
 use hayloft_proto::admin::{AccessGrant, AccessSource};
 use std::cell::RefCell;
@@ -62,7 +62,7 @@ pub fn object_acls_can_publish(standing: &Standing) -> bool {
     let probe = Probe::new(standing, None, GET);
     let region = Region::everything(GET.name);
     let facts = probe.facts(region.sample.as_deref(), false);
-    probe.ask(&facts, Assumption::BestCase).0 == Answer::AskObject
+    probe.evaluate(&facts, Assumption::BestCase).0 == Answer::CheckObjectAcl
 }
 
 fn covers(wide: &AccessGrant, narrow: &AccessGrant) -> bool {
@@ -96,8 +96,8 @@ impl<'a> Probe<'a> {
         Self { standing, request }
     }
 
-    fn wish<'w>(&'w self, object: Option<&'w str>) -> Wish<'w> {
-        Wish { key: self.request.requester.key_id(), action: self.request.action.name, object }
+    fn query<'w>(&'w self, object: Option<&'w str>) -> PolicyQuery<'w> {
+        PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
     }
 
     fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> Imagined<'f> {
@@ -107,7 +107,7 @@ impl<'a> Probe<'a> {
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
         let facts = self.facts(None, false);
         let evaluation = Evaluation::assuming(&facts, Assumption::BestCase);
-        let regions = self.standing.rules.regions(&self.wish(None), &evaluation, MAX_REGIONS);
+        let regions = self.standing.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
         let everything = Region::everything(self.request.action.name);
         let mut base = self.outcome(&everything);
         if regions.len() == MAX_REGIONS {
@@ -145,7 +145,7 @@ impl<'a> Probe<'a> {
     fn outcome(&self, region: &Region) -> Option<Outcome> {
         let attempt = |create_only: bool| {
             let facts = self.facts(region.sample.as_deref(), create_only);
-            let allowed = |assumption| match self.ask(&facts, assumption) {
+            let allowed = |assumption| match self.evaluate(&facts, assumption) {
                 (Answer::Yes, basis) => basis,
                 _ => None,
             };
@@ -164,7 +164,7 @@ impl<'a> Probe<'a> {
         attempt(false).or_else(|| (self.request.action == PUT).then(|| attempt(true)).flatten())
     }
 
-    fn ask(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
+    fn evaluate(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
         let action = self.request.action;
         let object = facts.sample.filter(|_| !is_listing(action.name));
         action_within(self.standing, &self.request, action, object, &Evaluation::assuming(facts, assumption))

@@ -17,7 +17,7 @@ use crate::access::{Answer, acl_of};
 use crate::domain::{Bucket, DomainError, Gateway, Right, Standing, TAGS, VersionName};
 use crate::http::query::Query;
 use crate::limits::CONTROL_REFRESH;
-use hayloft_common::policy::{Evaluation, Fact, Policy, Verdict, Wish};
+use hayloft_common::policy::{Evaluation, Fact, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::Permissions;
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots};
 use request::Values;
@@ -126,10 +126,10 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
     let values = Values { request, version: None, existing_tags: &[], assumed: None };
     let evaluation = Evaluation::new(&values, request.max_steps);
     let is_allowed = |action: &&Action| {
-        let wish = Wish { key: request.requester.key_id(), action: action.name, object: None };
+        let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
         let allows =
-            |policy: &Policy| policy.evaluate(&request.bucket, &wish, &evaluation) == Verdict::Allowed;
-        wish.key.is_some() && decide::session(request).is_none_or(allows)
+            |policy: &Policy| policy.evaluate(&request.bucket, &query, &evaluation) == Verdict::Allowed;
+        query.key.is_some() && decide::session(request).is_none_or(allows)
     };
     let mut actions = std::iter::once(&request.action).chain(&request.further_actions);
     actions.find(|action| !is_allowed(action)).map_or(Ok(()), |action| Err(request.denied(*action)))
@@ -194,7 +194,7 @@ async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<De
             Err(error) => Err(error),
         };
         let may_be_stale = match &decided {
-            Ok(decision) => decision.answer == Answer::AskObject,
+            Ok(decision) => decision.answer == Answer::CheckObjectAcl,
             Err(NotAuthorized::Denied { .. }) => true,
             Err(NotAuthorized::Failed(error)) => {
                 matches!(error, DomainError::NoSuchBucket { .. } | DomainError::NoSuchKeyId { .. })
@@ -231,7 +231,7 @@ async fn decide(
     let values = decision.values(request);
     decision.answer =
         decide::all_actions(&decision.standing, values).map_err(|action| request.denied(action))?;
-    if decision.answer == Answer::AskObject {
+    if decision.answer == Answer::CheckObjectAcl {
         *decision.awaits_acl.get_mut() = true;
         if found.is_ok() {
             found = Box::pin(decision.read_acl(gateway, request)).await;
@@ -283,8 +283,9 @@ impl Decision {
         let Some(key) = request.object.as_deref().filter(|_| self.needs_tags(request)) else { return Ok(()) };
         // An origin doesn't send tags with the object, so the object is fetched first; but not for a caller whom only
         // its ACL could allow.
-        let wish = Wish { key: request.requester.key_id(), action: request.action.name, object: None };
-        if request.action.right.is_in(self.standing.given) || self.standing.rules.policy_could_allow(&wish) {
+        let query =
+            PolicyQuery { key: request.requester.key_id(), action: request.action.name, object: None };
+        if request.action.right.is_in(self.standing.given) || self.standing.rules.policy_could_allow(&query) {
             gateway.overlay.copy_up(&bucket, key).await?;
         } else if gateway.overlay.is_only_in_origin(&bucket, key).await? {
             return Ok(());
@@ -325,7 +326,7 @@ impl Decision {
             _ => Permission::Read,
         };
         let is_allowed = match answer {
-            Answer::AskObject => {
+            Answer::CheckObjectAcl => {
                 self.standing.rules.opens(&acl_of(headers), permission, request.requester.key_id())
             }
             answer => answer != Answer::No,
@@ -344,8 +345,10 @@ impl Decision {
     fn conceals(&self, request: &AccessRequest, error: &DomainError) -> bool {
         match error {
             DomainError::NoSuchKey { .. } => !self.reveals_absence(request),
-            error if is_missing(error) => self.answer == Answer::AskObject || !self.reveals_absence(request),
-            DomainError::NoSuchBucket { .. } => self.answer == Answer::AskObject,
+            error if is_missing(error) => {
+                self.answer == Answer::CheckObjectAcl || !self.reveals_absence(request)
+            }
+            DomainError::NoSuchBucket { .. } => self.answer == Answer::CheckObjectAcl,
             DomainError::AccessDenied { .. } => true,
             _ => false,
         }

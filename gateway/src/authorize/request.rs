@@ -47,7 +47,7 @@ impl Requester {
 
     /// A caller of whom only the key is known, for reports.
     pub(super) fn imagined(key: Option<Arc<KeyRow>>) -> Self {
-        let caller = Caller { key, ..Caller::stranger() };
+        let caller = Caller { key, ..Caller::anonymous() };
         Self {
             caller,
             now_secs: 0,

@@ -477,7 +477,7 @@ fn caller(user: &User) -> Result<Caller, Denied> {
             signature: Some(SignatureVersion::V4),
         }),
         User::Operator(holder) if holder.covers("*") => {
-            Ok(Caller { proof: Proof::Operator, ..Caller::stranger() })
+            Ok(Caller { proof: Proof::Operator, ..Caller::anonymous() })
         }
         User::Operator(_) => {
             Err(Denied::new(StatusCode::FORBIDDEN, "this token is not for everything, so not for objects"))

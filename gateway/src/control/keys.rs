@@ -128,8 +128,8 @@ impl Control {
             if let Some(expires) = change.expires_ms {
                 row.expires_ms = Lww::new(self.rows.clock.above(row.expires_ms.stamp), expires);
             }
-            if let Some(may) = change.create_bucket {
-                row.create_bucket = Lww::new(self.rows.clock.above(row.create_bucket.stamp), may);
+            if let Some(is_allowed) = change.create_bucket {
+                row.create_bucket = Lww::new(self.rows.clock.above(row.create_bucket.stamp), is_allowed);
             }
         })
         .await

@@ -96,7 +96,7 @@ impl Drop for Active {
     fn drop(&mut self) {
         self.0.ended.store(self.0.opened.elapsed().as_millis() as u64, Ordering::Relaxed);
         if self.0.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
-            // With no waiter and a wake-up already stored, as is usual below the limit, this takes no lock.
+            // Takes no lock unless the limiter is waiting.
             self.0.on_idle.notify_one();
         }
     }
