@@ -86,8 +86,8 @@ impl Page {
 }
 
 async fn rules(gateway: &Gateway, bucket: &str) -> Result<Option<Cors>, DomainError> {
-    match gateway.control.standing(None, bucket, false).await {
-        Ok(standing) => gateway.control.settings(standing.bucket.id()).await?.get(),
+    match gateway.control.bucket_access(None, bucket, false).await {
+        Ok(access) => gateway.control.settings(access.bucket.id()).await?.get(),
         Err(DomainError::NoSuchBucket { .. }) => Ok(None),
         Err(error) => Err(error),
     }

@@ -106,8 +106,8 @@ impl Web {
             let text = "The specified method is not allowed against this resource.";
             return Err(S3Error::new(Code::MethodNotAllowed, text));
         }
-        let standing = self.gateway.control.standing(None, bucket, false).await?;
-        let settings = self.gateway.control.settings(standing.bucket.id()).await?;
+        let access = self.gateway.control.bucket_access(None, bucket, false).await?;
+        let settings = self.gateway.control.settings(access.bucket.id()).await?;
         let site = settings.get::<Website>()?.ok_or_else(|| {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)

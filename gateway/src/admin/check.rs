@@ -30,12 +30,12 @@ impl Admin {
     }
 
     async fn is_there(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {
-        match self.gateway.control.standing(None, bucket, false).await {
+        match self.gateway.control.bucket_access(None, bucket, false).await {
             Err(DomainError::NoSuchBucket { .. }) => Ok(false),
             Err(error) => Err(error),
             Ok(_) if !as_website => Ok(true),
-            Ok(standing) => {
-                Ok(self.gateway.control.settings(standing.bucket.id()).await?.get::<Website>()?.is_some())
+            Ok(access) => {
+                Ok(self.gateway.control.settings(access.bucket.id()).await?.get::<Website>()?.is_some())
             }
         }
     }

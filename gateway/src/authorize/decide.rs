@@ -3,17 +3,17 @@
 use super::request::{AccessRequest, Action, Values};
 use crate::access::{Answer, Basis};
 use crate::auth::session::Narrowed;
-use crate::domain::Standing;
+use crate::domain::BucketAccess;
 use hayloft_common::policy::{Evaluation, Fact, PolicyQuery, Verdict};
 
 /// Decides all actions of a request. The error is the first action that is denied.
-pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Answer, Action> {
+pub(super) fn all_actions(access: &BucketAccess, values: Values<'_>) -> Result<Answer, Action> {
     let request = values.request;
     let decide = |values: Values<'_>| {
         let evaluation = Evaluation::new(&values, request.max_steps);
         let mut combined = Answer::Yes;
         for action in std::iter::once(&request.action).chain(&request.further_actions) {
-            match action_within(standing, request, *action, request.object.as_deref(), &evaluation).0 {
+            match action_within(access, request, *action, request.object.as_deref(), &evaluation).0 {
                 Answer::No => return Err(*action),
                 Answer::Yes => {}
                 answer => combined = answer,
@@ -30,17 +30,22 @@ pub(super) fn all_actions(standing: &Standing, values: Values<'_>) -> Result<Ans
 }
 
 /// Whether one more action would be allowed, on an object or on the bucket.
-pub(super) fn allows(standing: &Standing, values: Values<'_>, action: Action, object: Option<&str>) -> bool {
+pub(super) fn allows(
+    access: &BucketAccess,
+    values: Values<'_>,
+    action: Action,
+    object: Option<&str>,
+) -> bool {
     let evaluation = Evaluation::new(&values, values.request.max_steps);
-    action_within(standing, values.request, action, object, &evaluation).0 == Answer::Yes
+    action_within(access, values.request, action, object, &evaluation).0 == Answer::Yes
 }
 
 /// Whether anything could allow the action, whatever the object and the condition values are.
-pub(super) fn could_allow(standing: &Standing, request: &AccessRequest, action: Action) -> bool {
+pub(super) fn could_allow(access: &BucketAccess, request: &AccessRequest, action: Action) -> bool {
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
     request.requester.is_operator()
         || (session(request).is_none_or(|policy| policy.could_allow(&query))
-            && (action.right.is_in(standing.given) || standing.rules.could_allow(&query)))
+            && (action.right.is_in(access.given) || access.rules.could_allow(&query)))
 }
 
 pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
@@ -48,7 +53,7 @@ pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy
 }
 
 pub(super) fn action_within(
-    standing: &Standing,
+    access: &BucketAccess,
     request: &AccessRequest,
     action: Action,
     object: Option<&str>,
@@ -59,12 +64,12 @@ pub(super) fn action_within(
     }
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
-        let called = &standing.bucket.name;
+        let called = &access.bucket.name;
         // A denial holds under every name of the bucket; otherwise an alias would get around it.
         let is_denied =
             |name: &String| name != called && policy.evaluate(name, &query, evaluation) == Verdict::Denied;
         if policy.evaluate(called, &query, evaluation) != Verdict::Allowed
-            || names(standing, request).any(is_denied)
+            || names(access, request).any(is_denied)
         {
             return (Answer::No, None);
         }
@@ -73,9 +78,9 @@ pub(super) fn action_within(
     // As in S3, whom the bucket's ACL lets write may also choose the ACL and the tags of the upload, but not lock it.
     let is_part_of_write = is_upload
         && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
-        && standing.rules.acl_allows_writes(query.key);
-    let is_given = action.right.is_in(standing.given) || is_part_of_write;
-    match standing.rules.evaluate(&query, standing.given, is_given, evaluation) {
+        && access.rules.acl_allows_writes(query.key);
+    let is_given = action.right.is_in(access.given) || is_part_of_write;
+    match access.rules.evaluate(&query, access.given, is_given, evaluation) {
         // The ACL of the object that an upload replaces has no say about the new one.
         (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
         answer => answer,
@@ -84,10 +89,10 @@ pub(super) fn action_within(
 
 /// The bucket's global aliases, and those that are local to the caller's key.
 pub(super) fn names<'a>(
-    standing: &'a Standing,
+    access: &'a BucketAccess,
     request: &'a AccessRequest,
 ) -> impl Iterator<Item = &'a String> {
-    let row = &standing.bucket.row;
+    let row = &access.bucket.row;
     let global = row.aliases.iter().filter(|(_, in_use)| in_use.value).map(|(name, _)| name);
     let local = request.requester.caller.key.iter().flat_map(|key| key.local_aliases.iter());
     global.chain(local.filter(|(_, target)| target.value == Some(row.id)).map(|(name, _)| name))

@@ -6,7 +6,7 @@
 use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
 use crate::access::{Answer, Basis};
-use crate::domain::{Right, Standing};
+use crate::domain::{BucketAccess, Right};
 use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
 use hayloft_common::schema::KeyRow;
 use hayloft_proto::admin::{AccessGrant, AccessSource};
@@ -40,10 +40,10 @@ const OPERATIONS: [&[(&str, Action)]; 4] = [
 ];
 
 /// What a key, or an anonymous caller, could do in a bucket. The ACLs of single objects are not considered.
-pub fn grants(standing: &Standing, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
+pub fn grants(access: &BucketAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
     let mut all = Vec::new();
     for group in OPERATIONS {
-        let mut each = group.iter().map(|(name, action)| Probe::new(standing, key, *action).grants(name));
+        let mut each = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
         let main = each.next().unwrap_or_default();
         let further: Vec<_> =
             each.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
@@ -53,13 +53,13 @@ pub fn grants(standing: &Standing, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant
 }
 
 /// Whether a key could delete any version permanently.
-pub fn could_delete_versions(standing: &Standing, key: &Arc<KeyRow>) -> bool {
-    !Probe::new(standing, Some(key), DELETE_VERSION).grants("").is_empty()
+pub fn could_delete_versions(access: &BucketAccess, key: &Arc<KeyRow>) -> bool {
+    !Probe::new(access, Some(key), DELETE_VERSION).grants("").is_empty()
 }
 
 /// Whether an object's own ACL could let anonymous callers read it.
-pub fn object_acls_can_publish(standing: &Standing) -> bool {
-    let probe = Probe::new(standing, None, GET);
+pub fn object_acls_can_publish(access: &BucketAccess) -> bool {
+    let probe = Probe::new(access, None, GET);
     let region = Region::everything(GET.name);
     let facts = probe.facts(region.sample.as_deref(), false);
     probe.evaluate(&facts, Assumption::BestCase).0 == Answer::CheckObjectAcl
@@ -86,14 +86,14 @@ fn rank(outcome: Option<&Outcome>) -> Option<(bool, bool)> {
 
 /// One caller and one action.
 struct Probe<'a> {
-    standing: &'a Standing,
+    access: &'a BucketAccess,
     request: AccessRequest,
 }
 
 impl<'a> Probe<'a> {
-    fn new(standing: &'a Standing, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
-        let request = AccessRequest::new(Requester::imagined(key.cloned()), &standing.bucket.name, action);
-        Self { standing, request }
+    fn new(access: &'a BucketAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
+        let request = AccessRequest::new(Requester::imagined(key.cloned()), &access.bucket.name, action);
+        Self { access, request }
     }
 
     fn query<'w>(&'w self, object: Option<&'w str>) -> PolicyQuery<'w> {
@@ -107,7 +107,7 @@ impl<'a> Probe<'a> {
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
         let facts = self.facts(None, false);
         let evaluation = Evaluation::assuming(&facts, Assumption::BestCase);
-        let regions = self.standing.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
+        let regions = self.access.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
         let everything = Region::everything(self.request.action.name);
         let mut base = self.outcome(&everything);
         if regions.len() == MAX_REGIONS {
@@ -167,7 +167,7 @@ impl<'a> Probe<'a> {
     fn evaluate(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
         let action = self.request.action;
         let object = facts.sample.filter(|_| !is_listing(action.name));
-        action_within(self.standing, &self.request, action, object, &Evaluation::assuming(facts, assumption))
+        action_within(self.access, &self.request, action, object, &Evaluation::assuming(facts, assumption))
     }
 }
 

@@ -14,7 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::access::{Answer, acl_of};
-use crate::domain::{Bucket, DomainError, Gateway, Right, Standing, TAGS, VersionName};
+use crate::domain::{Bucket, BucketAccess, DomainError, Gateway, Right, TAGS, VersionName};
 use crate::http::query::Query;
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{Evaluation, Fact, Policy, PolicyQuery, Verdict};
@@ -63,7 +63,7 @@ pub struct Permit {
 
 #[derive(Debug)]
 struct Decision {
-    standing: Standing,
+    access: BucketAccess,
     answer: Answer,
     /// The snapshot's time, in milliseconds since the epoch.
     snapshot_ms: Option<u64>,
@@ -91,14 +91,14 @@ async fn copy_source_values(
 ) -> Result<Vec<String>, NotAuthorized> {
     let Some((name, key)) = &request.copy_source else { return Ok(Vec::new()) };
     let source = AccessRequest::new(request.requester.clone(), name, request.action);
-    let found = match standing(gateway, &source, Lookup::Cached).await {
+    let found = match access(gateway, &source, Lookup::Cached).await {
         Err(NotAuthorized::Failed(_)) if !source.requester.is_anonymous() => {
-            standing(gateway, &source, Lookup::Fresh).await
+            access(gateway, &source, Lookup::Fresh).await
         }
         found => found,
     };
     let aliases = match &found {
-        Ok(standing) => decide::names(standing, request).collect(),
+        Ok(access) => decide::names(access, request).collect(),
         // The source's own authorization reports that.
         Err(NotAuthorized::Denied { .. } | NotAuthorized::Failed(DomainError::NoSuchBucket { .. })) => {
             Vec::new()
@@ -137,10 +137,10 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
 
 /// A bucket in which something could allow a request. It is no permission.
 #[derive(Debug)]
-pub struct Admitted(Standing);
+pub struct Admitted(BucketAccess);
 
 impl Admitted {
-    pub fn standing(&self) -> &Standing {
+    pub fn access(&self) -> &BucketAccess {
         &self.0
     }
 }
@@ -151,14 +151,14 @@ pub async fn admit(
     request: &AccessRequest,
     alternatives: &[Action],
 ) -> Result<Admitted, NotAuthorized> {
-    let standing = match standing(gateway, request, Lookup::Cached).await {
-        Ok(standing) if request.action.right.is_in(standing.given) => standing,
+    let access = match access(gateway, request, Lookup::Cached).await {
+        Ok(access) if request.action.right.is_in(access.given) => access,
         cached if request.requester.is_anonymous() => cached?,
-        _ => standing(gateway, request, Lookup::Fresh).await?,
+        _ => access(gateway, request, Lookup::Fresh).await?,
     };
     let mut actions = std::iter::once(&request.action).chain(alternatives);
-    if actions.any(|action| decide::could_allow(&standing, request, *action)) {
-        Ok(Admitted(standing))
+    if actions.any(|action| decide::could_allow(&access, request, *action)) {
+        Ok(Admitted(access))
     } else {
         Err(request.denied(request.action))
     }
@@ -170,15 +170,15 @@ enum Lookup {
     Fresh,
 }
 
-async fn standing(
+async fn access(
     gateway: &Gateway,
     request: &AccessRequest,
     lookup: Lookup,
-) -> Result<Standing, NotAuthorized> {
+) -> Result<BucketAccess, NotAuthorized> {
     let requester = &request.requester;
     let key = requester.caller.key.as_deref().map(|key| &key.id);
-    match gateway.control.standing(key, &request.bucket, lookup == Lookup::Fresh).await {
-        Ok(standing) if requester.is_operator() => Ok(Standing { given: Permissions::ALL, ..standing }),
+    match gateway.control.bucket_access(key, &request.bucket, lookup == Lookup::Fresh).await {
+        Ok(access) if requester.is_operator() => Ok(BucketAccess { given: Permissions::ALL, ..access }),
         Err(DomainError::NoSuchBucket { .. }) if requester.is_anonymous() => {
             Err(request.denied(request.action))
         }
@@ -189,8 +189,8 @@ async fn standing(
 async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<Decision, NotAuthorized> {
     let mut lookup = Lookup::Cached;
     loop {
-        let decided = match standing(gateway, request, lookup).await {
-            Ok(standing) => decide(gateway, standing, request).await,
+        let decided = match access(gateway, request, lookup).await {
+            Ok(access) => decide(gateway, access, request).await,
             Err(error) => Err(error),
         };
         let may_be_stale = match &decided {
@@ -209,11 +209,11 @@ async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<De
 
 async fn decide(
     gateway: &Gateway,
-    standing: Standing,
+    access: BucketAccess,
     request: &AccessRequest,
 ) -> Result<Decision, NotAuthorized> {
     let mut decision = Decision {
-        standing,
+        access,
         answer: Answer::No,
         snapshot_ms: None,
         version: request.version,
@@ -223,14 +223,14 @@ async fn decide(
     // What is missing is reported only after the decision, and only to callers who may know.
     let mut found = Ok(());
     if request.snapshot.is_some() || decision.needs_tags(request) {
-        if !decide::could_allow(&decision.standing, request, request.action) {
+        if !decide::could_allow(&decision.access, request, request.action) {
             return Err(request.denied(request.action));
         }
         found = Box::pin(decision.read_stored_values(gateway, request)).await;
     }
     let values = decision.values(request);
     decision.answer =
-        decide::all_actions(&decision.standing, values).map_err(|action| request.denied(action))?;
+        decide::all_actions(&decision.access, values).map_err(|action| request.denied(action))?;
     if decision.answer == Answer::CheckObjectAcl {
         *decision.awaits_acl.get_mut() = true;
         if found.is_ok() {
@@ -258,7 +258,7 @@ impl Decision {
 
     /// Whether a policy asks for the object's tags. As in S3, they don't count for a write that replaces the object.
     fn needs_tags(&self, request: &AccessRequest) -> bool {
-        (self.standing.rules.ask_for_tags() || decide::session(request).is_some_and(Policy::asks_for_tags))
+        (self.access.rules.ask_for_tags() || decide::session(request).is_some_and(Policy::asks_for_tags))
             && request.object.is_some()
             && request.action.name != "s3:PutObject"
     }
@@ -269,7 +269,7 @@ impl Decision {
         gateway: &Gateway,
         request: &AccessRequest,
     ) -> Result<(), DomainError> {
-        let bucket = self.standing.bucket.clone();
+        let bucket = self.access.bucket.clone();
         if let Some(name) = &request.snapshot {
             let snapshots = gateway.control.setting::<Snapshots>(&bucket).await?;
             let at_ms = snapshots.as_ref().and_then(|kept| kept.named(name)).map(Snapshot::at_ms);
@@ -285,7 +285,7 @@ impl Decision {
         // its ACL could allow.
         let query =
             PolicyQuery { key: request.requester.key_id(), action: request.action.name, object: None };
-        if request.action.right.is_in(self.standing.given) || self.standing.rules.policy_could_allow(&query) {
+        if request.action.right.is_in(self.access.given) || self.access.rules.policy_could_allow(&query) {
             gateway.overlay.copy_up(&bucket, key).await?;
         } else if gateway.overlay.is_only_in_origin(&bucket, key).await? {
             return Ok(());
@@ -300,7 +300,7 @@ impl Decision {
 
     /// Lets the object's ACL decide, unless the operation will do that. An origin is never asked for a caller who has no other right.
     async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> Result<(), DomainError> {
-        let (bucket, key) = (&self.standing.bucket, request.object.as_deref().unwrap_or_default());
+        let (bucket, key) = (&self.access.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();
         if gateway.overlay.is_only_in_origin(bucket, key).await? {
             return Err(denied());
@@ -315,7 +315,7 @@ impl Decision {
     fn allows_object(&self, request: &AccessRequest, headers: &[(String, String)]) -> bool {
         let answer = if self.needs_tags(request) {
             let existing_tags = &tags_of(headers);
-            decide::all_actions(&self.standing, Values { existing_tags, ..self.values(request) })
+            decide::all_actions(&self.access, Values { existing_tags, ..self.values(request) })
                 .unwrap_or(Answer::No)
         } else {
             self.answer
@@ -327,7 +327,7 @@ impl Decision {
         };
         let is_allowed = match answer {
             Answer::CheckObjectAcl => {
-                self.standing.rules.opens(&acl_of(headers), permission, request.requester.key_id())
+                self.access.rules.opens(&acl_of(headers), permission, request.requester.key_id())
             }
             answer => answer != Answer::No,
         };
@@ -339,7 +339,7 @@ impl Decision {
     fn reveals_absence(&self, request: &AccessRequest) -> bool {
         let prefix = request.object.as_deref().unwrap_or_default();
         let values = Values { assumed: Some((&Fact::Prefix, prefix)), ..self.values(request) };
-        decide::allows(&self.standing, values, LIST, None)
+        decide::allows(&self.access, values, LIST, None)
     }
 
     fn conceals(&self, request: &AccessRequest, error: &DomainError) -> bool {
@@ -367,12 +367,12 @@ impl Permit {
         &self.request
     }
 
-    pub fn standing(&self) -> &Standing {
-        &self.decision.standing
+    pub fn access(&self) -> &BucketAccess {
+        &self.decision.access
     }
 
     pub fn bucket(&self) -> &Arc<Bucket> {
-        &self.decision.standing.bucket
+        &self.decision.access.bucket
     }
 
     /// The version that was authorized: the one that the request names, or the snapshot's.
@@ -393,7 +393,7 @@ impl Permit {
     /// Whether the caller may also perform `action` on the same resource: for what an operation adds only if it is allowed.
     pub fn allows(&self, action: Action) -> bool {
         let values = self.decision.values(&self.request);
-        decide::allows(self.standing(), values, action, self.request.object.as_deref())
+        decide::allows(self.access(), values, action, self.request.object.as_deref())
     }
 
     /// Checks the object that the operation has read, by its stored headers. Its ACL and tags may differ from those at
@@ -427,7 +427,7 @@ impl Permit {
             Err(NotAuthorized::Failed(DomainError::NoSuchKeyId { .. })) => return Err(self.denied()),
             decided => decided?,
         };
-        let is_same_bucket = now.standing.bucket.id() == self.bucket().id();
+        let is_same_bucket = now.access.bucket.id() == self.bucket().id();
         if is_same_bucket && (now.answer != Answer::IfNew || self.is_create_only()) {
             Ok(())
         } else {

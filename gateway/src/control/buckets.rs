@@ -8,7 +8,7 @@
 //! that is `objects::bucket`'s.
 
 use super::Control;
-use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, NewBucket, Standing};
+use super::types::{Bucket, BucketAccess, BucketCounters, BucketEntry, BucketInfo, BucketKey, NewBucket};
 use super::usage::count_objects;
 use crate::error::DomainError;
 use crate::rows::all;
@@ -28,12 +28,12 @@ pub(crate) fn no_such_bucket(name: impl ToString) -> DomainError {
 
 impl Control {
     /// What a name means to a caller, and what he is to that bucket. `fresh`: nothing of it from the cache.
-    pub async fn standing(
+    pub async fn bucket_access(
         &self,
         key: Option<&KeyId>,
         name: &str,
         fresh: bool,
-    ) -> Result<Standing, DomainError> {
+    ) -> Result<BucketAccess, DomainError> {
         let row = match key {
             None => None,
             Some(id) if fresh => Some(self.key_fresh(id).await?),
@@ -47,7 +47,7 @@ impl Control {
         let bucket = self.bucket_of(id, name, fresh).await?;
         let given =
             row.as_ref().and_then(|row| row.buckets.get(&id)).map(|given| given.value).unwrap_or_default();
-        Ok(Standing { bucket, given, rules: self.settings(id).await?.rules()? })
+        Ok(BucketAccess { bucket, given, rules: self.settings(id).await?.rules()? })
     }
 
     /// The bucket of a global name, whoever asks. A missing one is read anew.

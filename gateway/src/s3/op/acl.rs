@@ -133,7 +133,7 @@ pub(super) async fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
     let canned = text_of(&cx.request.headers, HEADER)?;
     // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
     let is_owners = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
-    let refusal = cx.standing.as_ref().and_then(|standing| standing.rules.takes_acl(&acl).err());
+    let refusal = cx.access.as_ref().and_then(|access| access.rules.takes_acl(&acl).err());
     if is_owners && refusal == Some(AclRefusal::SwitchedOff) {
         return Ok(());
     }
@@ -149,8 +149,8 @@ pub(super) async fn add(cx: &Context, headers: &mut Headers) -> S3Result<()> {
 
 /// The caller's key id and the bucket, if the key has no rights of its own there. S3 would call it another account.
 fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
-    let standing = cx.standing.as_ref().filter(|standing| !standing.given.any())?;
-    Some((cx.key()?, &standing.bucket))
+    let access = cx.access.as_ref().filter(|access| !access.given.any())?;
+    Some((cx.key()?, &access.bucket))
 }
 
 /// The ACL of a guest's upload that grants something to the bucket's owner.
@@ -243,8 +243,8 @@ fn set(headers: &mut Headers, acl: &AccessList) {
 
 /// Refuses an ACL that the bucket does not take, or that is for keys that are not there.
 async fn check(cx: &Context, acl: &AccessList) -> S3Result<()> {
-    if let Some(standing) = &cx.standing {
-        standing.rules.takes_acl(acl).map_err(|refusal| match refusal {
+    if let Some(access) = &cx.access {
+        access.rules.takes_acl(acl).map_err(|refusal| match refusal {
             AclRefusal::SwitchedOff => {
                 S3Error::new(Code::AccessControlListNotSupported, "The bucket does not allow ACLs")
             }

@@ -5,7 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
-use crate::domain::{DomainError, Gateway, Right, Room, Standing, VersionName};
+use crate::domain::{BucketAccess, DomainError, Gateway, Right, Room, VersionName};
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
 use crate::s3::copy_source::CopySource;
@@ -34,7 +34,7 @@ pub(in crate::s3) struct Context {
     pub(super) config: Arc<S3Config>,
     pub(super) request: S3Request,
     /// The caller's access to the bucket, if that exists already.
-    pub(super) standing: Option<Standing>,
+    pub(super) access: Option<BucketAccess>,
     /// The time of the snapshot that is read instead of the bucket.
     pub(super) snapshot: Option<u64>,
     /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries have their own.
@@ -66,7 +66,7 @@ impl Context {
             gateway,
             config,
             request,
-            standing: None,
+            access: None,
             snapshot: None,
             permit: None,
             document,
@@ -131,7 +131,7 @@ impl Context {
         if permit.is_create_only() {
             self.request.headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
         }
-        self.standing = Some(permit.standing().clone());
+        self.access = Some(permit.access().clone());
         self.snapshot = permit.snapshot_ms();
         self.permit = Some(Arc::new(permit));
         Ok(())
@@ -193,7 +193,7 @@ impl Context {
             Ok::<_, DomainError>((entry, decided))
         };
         let entries = rows::all(delete.objects.into_iter().map(judge).collect()).await?;
-        self.standing = Some(admitted.standing().clone());
+        self.access = Some(admitted.access().clone());
         self.batch = Some(Batch { entries, quiet: delete.quiet });
         Ok(())
     }

@@ -67,7 +67,7 @@ pub(super) async fn run(
         authorized => supported.and(authorized)?,
     };
     let permit = cx.permit().ok().cloned();
-    let mut running = match (function, cx.standing.as_ref().map(|standing| standing.bucket.clone())) {
+    let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
         (Function::Alone(function), _) => function(cx),
         (Function::OnBucket(function), Some(bucket)) => {
             check_owner(&cx.request, "x-amz-expected-bucket-owner")?;
