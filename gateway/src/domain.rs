@@ -57,14 +57,14 @@ pub struct Gateway {
     memory: Arc<Memory>,
 }
 
-/// Memory for one XML body, held until it is dropped. See [`Gateway::grow_room`].
-pub struct Room {
+/// Memory for one XML body, held until it is dropped. See [`Gateway::reserve_body_memory`].
+pub struct BodyMemory {
     is_anonymous: bool,
     bytes: usize,
     claims: Vec<Claim>,
 }
 
-impl Room {
+impl BodyMemory {
     pub fn new(is_anonymous: bool) -> Self {
         Self { is_anonymous, bytes: 0, claims: Vec::new() }
     }
@@ -118,16 +118,20 @@ impl Gateway {
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for what is only announced,
     /// so an idle connection holds none. Small bodies are bounded by the number of requests alone.
-    pub async fn grow_room(&self, room: &mut Room, received: usize) -> Result<(), DomainError> {
-        if received <= room.bytes.max(IN_LINE_BYTES) {
+    pub async fn reserve_body_memory(
+        &self,
+        body_memory: &mut BodyMemory,
+        received: usize,
+    ) -> Result<(), DomainError> {
+        if received <= body_memory.bytes.max(IN_LINE_BYTES) {
             return Ok(());
         }
         let budget =
-            if room.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
+            if body_memory.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
         let bytes = received.next_multiple_of(IN_LINE_BYTES);
         // The text, and the tree that is parsed from it.
-        room.claims.push(budget.claim(3 * (bytes - room.bytes)).await?);
-        room.bytes = bytes;
+        body_memory.claims.push(budget.claim(3 * (bytes - body_memory.bytes)).await?);
+        body_memory.bytes = bytes;
         Ok(())
     }
 

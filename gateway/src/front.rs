@@ -42,7 +42,7 @@ pub trait Api: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
 
     /// The answer to a request that failed.
-    fn answer(&self, failure: Self::Failure, place: Place<'_>) -> Response<ResponseBody>;
+    fn answer(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
 }
 
 /// Why a request does not come through the door.
@@ -64,7 +64,7 @@ pub enum FrontError {
 
 /// What an error says about where it happened.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct ErrorContext<'a> {
     /// The path as sent.
     pub path: &'a str,
     pub request_id: &'a str,
@@ -178,7 +178,7 @@ impl<A: Api> Front<A> {
         method: &Method,
     ) -> Response<ResponseBody> {
         let (region, is_head) = (self.auth.region.as_str(), *method == Method::HEAD);
-        self.api.answer(failure, Place { path, request_id, region, is_head })
+        self.api.answer(failure, ErrorContext { path, request_id, region, is_head })
     }
 }
 

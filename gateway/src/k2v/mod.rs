@@ -17,7 +17,7 @@ use crate::auth::payload::Payload;
 use crate::auth::{AuthConfig, AuthError};
 use crate::authorize::{self, AccessRequest, Requester};
 use crate::domain::{DomainError, Gateway};
-use crate::front::{Accepted, Api, Front, FrontError, Head, Place};
+use crate::front::{Accepted, Api, ErrorContext, Front, FrontError, Head};
 use crate::http::body::ResponseBody;
 use crate::http::percent;
 use error::{K2vFailure, K2vResult};
@@ -98,8 +98,8 @@ impl Api for K2v {
         })
     }
 
-    fn answer(&self, failure: K2vFailure, place: Place<'_>) -> Response<ResponseBody> {
-        failure.response(place.path, place.region)
+    fn answer(&self, failure: K2vFailure, context: ErrorContext<'_>) -> Response<ResponseBody> {
+        failure.response(context.path, context.region)
     }
 }
 

@@ -5,7 +5,7 @@ use super::xml::XmlWriter;
 use crate::auth::AuthError;
 use crate::cors::CorsError;
 use crate::domain::{BodyFault, DomainError};
-use crate::front::{FrontError, Place};
+use crate::front::{ErrorContext, FrontError};
 use crate::http::body::ResponseBody;
 use crate::http::date;
 use hayloft_common::schema::setting::Refusal as SettingRefusal;
@@ -159,24 +159,24 @@ impl S3Error {
         Self::new(Code::MalformedXML, format!("{text}: {why}."))
     }
 
-    pub(super) fn document(&self, place: Place<'_>) -> XmlWriter {
+    pub(super) fn document(&self, context: ErrorContext<'_>) -> XmlWriter {
         let mut xml = XmlWriter::document();
         xml.open("Error").text("Code", self.code.name()).text("Message", &self.message);
         for (name, value) in &self.fields {
             xml.text(name, value);
         }
-        xml.text("Resource", place.path)
-            .text("RequestId", place.request_id)
-            .text("Region", place.region)
+        xml.text("Resource", context.path)
+            .text("RequestId", context.request_id)
+            .text("Region", context.region)
             .close("Error");
         xml
     }
 
-    pub fn response(&self, place: Place<'_>) -> Response<ResponseBody> {
-        let mut response = if place.is_head {
+    pub fn response(&self, context: ErrorContext<'_>) -> Response<ResponseBody> {
+        let mut response = if context.is_head {
             Response::new(ResponseBody::Empty)
         } else {
-            let mut response = Response::new(ResponseBody::from(self.document(place).finish()));
+            let mut response = Response::new(ResponseBody::from(self.document(context).finish()));
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
             response
         };
@@ -192,8 +192,8 @@ impl S3Error {
             }
         }
         // An answer without a body has no other way to say it, and SDKs look for it there.
-        if place.is_head
-            && let Ok(region) = HeaderValue::from_str(place.region)
+        if context.is_head
+            && let Ok(region) = HeaderValue::from_str(context.region)
         {
             headers.insert("x-amz-bucket-region", region);
         }
@@ -416,23 +416,23 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_is_xml_with_code_message_resource_request_id_and_region() {
-        let place = Place { path: "/b/<k>", request_id: "ID", region: "hayloft", is_head: false };
+        let context = ErrorContext { path: "/b/<k>", request_id: "ID", region: "hayloft", is_head: false };
         let error = S3Error::from(DomainError::NoSuchKey { key: "<k>".into() });
-        let response = error.response(place);
+        let response = error.response(context);
         assert_eq!(response.status(), 404);
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(
             body,
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>NoSuchKey</Code><Message>The specified key does not exist.</Message><Key>&lt;k&gt;</Key><Resource>/b/&lt;k&gt;</Resource><RequestId>ID</RequestId><Region>hayloft</Region></Error>"
         );
-        assert!(error.response(Place { is_head: true, ..place }).into_body().is_empty());
+        assert!(error.response(ErrorContext { is_head: true, ..context }).into_body().is_empty());
     }
 
     #[test]
     fn overload_and_unavailability_are_503_with_a_retry_hint() {
-        let place = Place { path: "/", request_id: "", region: "", is_head: false };
+        let context = ErrorContext { path: "/", request_id: "", region: "", is_head: false };
         for error in [DomainError::Overloaded { what: "x" }, DomainError::unavailable("")] {
-            let response = S3Error::from(error).response(place);
+            let response = S3Error::from(error).response(context);
             assert_eq!(response.status(), 503);
             assert!(response.headers().contains_key("retry-after"));
         }

@@ -39,7 +39,7 @@ pub(crate) use tags::tags_of;
 use crate::auth::{Payload, PublicUrl};
 use crate::authorize::Requester;
 use crate::domain::Gateway;
-use crate::front::{Accepted, Api, Front, Head, Place};
+use crate::front::{Accepted, Api, ErrorContext, Front, Head};
 use crate::http::percent;
 use crate::http::query::Query;
 use crate::http::vhost;
@@ -163,8 +163,8 @@ impl Api for S3 {
         })
     }
 
-    fn answer(&self, error: S3Error, place: Place<'_>) -> S3Response {
-        error.response(place)
+    fn answer(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
+        error.response(context)
     }
 }
 

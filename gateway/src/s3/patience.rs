@@ -5,7 +5,7 @@
 
 use super::answer::{Running, S3Response};
 use super::error::S3Result;
-use crate::front::Place;
+use crate::front::ErrorContext;
 use crate::http::body::ResponseBody;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -31,8 +31,9 @@ pub(super) struct Where {
 impl Where {
     /// The result or error document, without the XML declaration that has already been sent.
     fn document(&self, done: S3Result<S3Response>) -> Bytes {
-        let place = Place { path: &self.path, request_id: &self.id, region: &self.region, is_head: false };
-        let response = done.unwrap_or_else(|error| error.response(place));
+        let context =
+            ErrorContext { path: &self.path, request_id: &self.id, region: &self.region, is_head: false };
+        let response = done.unwrap_or_else(|error| error.response(context));
         match response.into_body() {
             ResponseBody::Full(text) if text.starts_with(DECLARATION) => text.slice(DECLARATION.len()..),
             ResponseBody::Full(text) => text,

@@ -8,8 +8,8 @@ use crate::auth::AuthError;
 use crate::auth::payload::{self, Payload, TrailerSink};
 use crate::authorize::Requester;
 use crate::domain::{
-    self, Body, BodyChecks, BodyError, BodyFault, Condition, DomainError, Expected, Gateway, Mark,
-    Precondition, Room, VersionName,
+    self, Body, BodyChecks, BodyError, BodyFault, BodyMemory, Condition, DomainError, Expected, Gateway,
+    Mark, Precondition, VersionName,
 };
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
@@ -191,7 +191,7 @@ impl S3Request {
         &mut self,
         limit: usize,
         digest_needed: bool,
-        (gateway, room): (&Gateway, &mut Room),
+        (gateway, body_memory): (&Gateway, &mut BodyMemory),
     ) -> S3Result<Vec<u8>> {
         let sum = checksum::of_body(&self.headers, self.has_trailers())?;
         let md5 = self.content_md5()?;
@@ -217,7 +217,7 @@ impl S3Request {
             if data.len() + piece.len() > limit {
                 return Err(too_large(limit));
             }
-            gateway.grow_room(room, data.len() + piece.len()).await?;
+            gateway.reserve_body_memory(body_memory, data.len() + piece.len()).await?;
             data.extend_from_slice(&piece);
         }
         if md5.is_some_and(|expected| Md5::digest(&data)[..] != expected) {

@@ -5,7 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
-use crate::domain::{BucketAccess, DomainError, Gateway, Right, Room, VersionName};
+use crate::domain::{BodyMemory, BucketAccess, DomainError, Gateway, Right, VersionName};
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
 use crate::s3::copy_source::CopySource;
@@ -44,7 +44,7 @@ pub(in crate::s3) struct Context {
     body: Vec<u8>,
     batch: Option<Batch>,
     /// Memory for a body that is read whole, and for what is parsed from it.
-    room: Room,
+    body_memory: BodyMemory,
 }
 
 /// The entries of DeleteObjects, each with its decision.
@@ -60,7 +60,7 @@ impl Context {
         config: Arc<S3Config>,
         request: S3Request,
     ) -> S3Result<Self> {
-        let room = Room::new(request.requester.is_anonymous());
+        let body_memory = BodyMemory::new(request.requester.is_anonymous());
         let (document, body) = (Document::None, Vec::new());
         let mut cx = Self {
             gateway,
@@ -72,7 +72,7 @@ impl Context {
             document,
             body,
             batch: None,
-            room,
+            body_memory,
         };
         let operation = cx.request.operation;
         match operation.name {
@@ -246,7 +246,8 @@ impl Context {
 
     /// Reads the whole body, as [`S3Request::read_xml`] does, and confirms the permit afterwards.
     pub(super) async fn read_xml(&mut self, limit: usize, digest_needed: bool) -> S3Result<Vec<u8>> {
-        let body = self.request.read_xml(limit, digest_needed, (&self.gateway, &mut self.room)).await?;
+        let body =
+            self.request.read_xml(limit, digest_needed, (&self.gateway, &mut self.body_memory)).await?;
         if let Some(permit) = &self.permit {
             permit.confirm(&self.gateway).await.map_err(|error| self.refusal(error))?;
         }
