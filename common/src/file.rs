@@ -29,11 +29,11 @@ pub fn keep_private() {
 }
 
 /// Takes from strangers what they may do in a directory; its group keeps its rights.
-pub fn close_to_strangers(dir: &Path) -> io::Result<()> {
-    const STRANGERS: u32 = 0o007;
+pub fn remove_world_access(dir: &Path) -> io::Result<()> {
+    const OTHERS: u32 = 0o007;
     let mode = std::fs::metadata(dir)?.permissions().mode();
-    if mode & STRANGERS == 0 {
+    if mode & OTHERS == 0 {
         return Ok(());
     }
-    std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode & 0o7777 & !STRANGERS))
+    std::fs::set_permissions(dir, std::fs::Permissions::from_mode(mode & 0o7777 & !OTHERS))
 }

@@ -77,7 +77,7 @@ pub struct Core {
 }
 
 /// How long a gateway that starts may wait for a layout before it opens the S3 port.
-const LAYOUT_PATIENCE: Duration = Duration::from_secs(10);
+const LAYOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts what lies below the ports: transport, gossip, domain.
 pub fn start(parts: Parts) -> Core {
@@ -231,7 +231,10 @@ pub async fn run(
     let answered = Arc::new(move || traffic.requests.load(Ordering::Relaxed));
     env.spawn("lifecycle", lifecycle::watch(Arc::downgrade(&core.gateway), core.env.clone(), answered));
     core.gateway.overlay.set_connector(Arc::new(S3Connector::new(core.env.clone())));
-    env.spawn("fill buckets", fill::watch(Arc::downgrade(&core.gateway), core.env.clone(), place(config)));
+    env.spawn(
+        "fill buckets",
+        fill::watch(Arc::downgrade(&core.gateway), core.env.clone(), instance_name(config)),
+    );
     env.spawn("events", Gateway::keep_events(Arc::downgrade(&core.gateway)));
     operator_ports(config, &core, &ports, tls.clone(), setup, newest).await?;
     tokio::pin!(stop);
@@ -278,7 +281,7 @@ pub async fn run(
 }
 
 /// Tells this gateway from others, and stays when it is restarted.
-fn place(config: &GatewayConfig) -> String {
+fn instance_name(config: &GatewayConfig) -> String {
     let machine = rustix::system::uname();
     format!("{:?} {} {}", config.zone, machine.nodename().to_string_lossy(), config.s3_api.api_bind_addr)
 }
@@ -339,7 +342,7 @@ fn is_local(addr: &str) -> bool {
 /// new cluster has none, and a client is to be told so.
 async fn layout_known(core: &Core) {
     let mut epochs = core.membership.cluster().epochs();
-    if tokio::time::timeout(LAYOUT_PATIENCE, epochs.wait_for(|epoch| *epoch > 0)).await.is_err() {
+    if tokio::time::timeout(LAYOUT_TIMEOUT, epochs.wait_for(|epoch| *epoch > 0)).await.is_err() {
         tracing::warn!("no storage node has told of a layout yet: S3 requests are refused until one does");
     }
 }

@@ -27,10 +27,10 @@ pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for buffer memory before a request is refused with "slow down".
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
-/// While others wait for buffer memory, an upload that holds some is given so long for the next [`LEAST_BYTES`].
-pub const STANDING_STILL: Duration = Duration::from_secs(2);
+/// While others wait for buffer memory, an upload that holds some is given so long for the next [`MIN_PROGRESS_BYTES`].
+pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a client has to send in the time allowed: a slow mobile line gives it in a second.
-pub const LEAST_BYTES: usize = 64 << 10;
+pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// Memory for XML bodies that are read whole and for what is parsed from them: of signed requests, of anonymous ones.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
 pub const ANONYMOUS_DOCUMENT_MEMORY: usize = 24 << 20;
@@ -58,7 +58,7 @@ pub const KEY_LOOKUPS: usize = 32;
 /// A count of what a bucket with quotas holds is made anew after so long, if it is written to.
 pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
 /// Longest wait for writes under way to end before one is refused for want of the room that they take.
-pub const QUOTA_PATIENCE: Duration = Duration::from_secs(2);
+pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What an open upload said of its checksums is remembered for so long.
 pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
 /// Blocks in remembered lists of parts that came through this gateway (36 bytes each; see `objects::complete`).

@@ -39,7 +39,7 @@ use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::env::{Env, advise_on_tcp};
-use hayloft_common::file::close_to_strangers;
+use hayloft_common::file::remove_world_access;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
@@ -269,7 +269,7 @@ fn wake_with_layout(background: &Arc<Background>) {
 pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     let dir = &config.metadata_dir;
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create metadata_dir {}", dir.display()))?;
-    if let Err(error) = close_to_strangers(dir) {
+    if let Err(error) = remove_world_access(dir) {
         tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, and with it the secrets of all keys: chmod 700");
     }
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)

@@ -21,12 +21,12 @@ pub struct Reader<'de> {
     heads: Heads,
     /// The structs of which nothing is passed over; `None` for all.
     kept: Option<&'static [&'static str]>,
-    place: Place,
+    container: Container,
 }
 
 /// The array, map or variant that is being read.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct Container {
     left: usize,
     depth: u8,
     /// The kept struct in which it lies.
@@ -37,7 +37,7 @@ impl<'de> Reader<'de> {
     /// One that refuses fields that it does not know.
     pub fn strict(bytes: &'de [u8]) -> Self {
         let parser = rmp_serde::Deserializer::from_read_ref(bytes);
-        Self { parser, heads: Heads { most: bytes.len() }, kept: None, place: Place::default() }
+        Self { parser, heads: Heads { most: bytes.len() }, kept: None, container: Container::default() }
     }
 
     /// One that passes over fields at the end of a struct, except in the structs named by `kept` and all that they hold.
@@ -49,9 +49,9 @@ impl<'de> Reader<'de> {
         T::deserialize(&mut self).map_err(|error| self.explain(error))
     }
 
-    /// A failure leaves [`Self::place`] where it happened.
+    /// A failure leaves [`Self::container`] where it happened.
     fn explain(&self, error: Error) -> Error {
-        let Some(name) = self.place.within else { return error };
+        let Some(name) = self.container.within else { return error };
         Error::custom(format!("{name}: {error}; if a later release wrote it, upgrade this program"))
     }
 
@@ -60,33 +60,33 @@ impl<'de> Reader<'de> {
     }
 
     /// Goes into something of so many parts; gives the place to come back to.
-    fn enter(&mut self, left: usize) -> Result<Place, Error> {
-        let outer = self.place;
+    fn enter(&mut self, left: usize) -> Result<Container, Error> {
+        let outer = self.container;
         if outer.depth == MAX_DEPTH {
             return Err(Error::DepthLimitExceeded);
         }
-        self.place = Place { left, depth: outer.depth + 1, within: outer.within };
+        self.container = Container { left, depth: outer.depth + 1, within: outer.within };
         Ok(outer)
     }
 
-    fn enter_array(&mut self, name: &'static str) -> Result<Place, Error> {
+    fn enter_array(&mut self, name: &'static str) -> Result<Container, Error> {
         let Head::Array(len) = self.head()? else {
             return Err(Error::custom(format_args!("expected an array for {name}")));
         };
         let outer = self.enter(len)?;
         if self.kept.is_some_and(|kept| kept.contains(&name)) {
-            self.place.within = Some(name);
+            self.container.within = Some(name);
         }
         Ok(outer)
     }
 
-    fn enter_map(&mut self) -> Result<Place, Error> {
+    fn enter_map(&mut self) -> Result<Container, Error> {
         let Head::Map(len) = self.head()? else { return Err(Error::custom("expected a map")) };
         self.enter(len.saturating_mul(2))
     }
 
     /// A variant is its name, or a map from its name to its content.
-    fn enter_variant(&mut self, of: &str) -> Result<(&'de str, Place), Error> {
+    fn enter_variant(&mut self, of: &str) -> Result<(&'de str, Container), Error> {
         let (head, parts) = match self.head()? {
             Head::Map(1) => (self.head()?, 1),
             head => (head, 0),
@@ -99,8 +99,8 @@ impl<'de> Reader<'de> {
 
     /// Whether the place has one more part, which must be read then.
     fn advance(&mut self) -> bool {
-        let Some(left) = self.place.left.checked_sub(1) else { return false };
-        self.place.left = left;
+        let Some(left) = self.container.left.checked_sub(1) else { return false };
+        self.container.left = left;
         true
     }
 
@@ -109,15 +109,15 @@ impl<'de> Reader<'de> {
         if self.advance() { Ok(self) } else { Err(Error::custom("a name without its content")) }
     }
 
-    fn leave(&mut self, outer: Place) -> Result<(), Error> {
-        let Place { left, within, .. } = self.place;
+    fn leave(&mut self, outer: Container) -> Result<(), Error> {
+        let Container { left, within, .. } = self.container;
         if left > 0 && (self.kept.is_none() || within.is_some()) {
             return Err(Error::custom(format_args!("more fields than this program knows, by {left}")));
         }
         for _ in 0..left {
             IgnoredAny::deserialize(&mut self.parser)?;
         }
-        self.place = outer;
+        self.container = outer;
         Ok(())
     }
 
@@ -228,7 +228,7 @@ impl<'de> SeqAccess<'de> for Parts<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.0.place.left)
+        Some(self.0.container.left)
     }
 }
 
@@ -244,7 +244,7 @@ impl<'de> MapAccess<'de> for Parts<'_, 'de> {
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.0.place.left / 2)
+        Some(self.0.container.left / 2)
     }
 }
 

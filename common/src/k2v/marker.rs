@@ -24,7 +24,7 @@ pub struct LogId(pub u64);
 
 /// What was delivered of an item although not all logs of the marker had got that far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+pub struct DeliveredItem {
     #[serde(with = "serde_bytes")]
     pub sort_key: Vec<u8>,
     pub context: Context,
@@ -39,7 +39,7 @@ pub struct Marker {
     /// Delivered up to these positions; at most [`MAX_MARKER_LOGS`].
     pub logs: BTreeMap<LogId, u64>,
     /// In the order in which they came; at most [`MAX_MARKER_SEEN`].
-    pub seen: Vec<Seen>,
+    pub seen: Vec<DeliveredItem>,
 }
 
 impl Format for Marker {
@@ -69,7 +69,7 @@ impl Marker {
 
     /// About the memory that it takes, in bytes.
     pub fn weight(&self) -> usize {
-        let seen = |seen: &Seen| seen.sort_key.len() + 64 + 32 * seen.context.len();
+        let seen = |seen: &DeliveredItem| seen.sort_key.len() + 64 + 32 * seen.context.len();
         32 * self.logs.len() + self.seen.iter().map(seen).sum::<usize>()
     }
 
@@ -91,7 +91,7 @@ impl Marker {
         if let Some(old) = old {
             context.merge(&self.seen.remove(old).context);
         }
-        self.seen.push(Seen { sort_key: sort_key.to_vec(), context });
+        self.seen.push(DeliveredItem { sort_key: sort_key.to_vec(), context });
         let too_many = self.seen.len().saturating_sub(MAX_MARKER_SEEN);
         self.seen.drain(..too_many);
     }

@@ -21,7 +21,7 @@ mod tests;
 
 pub use context::{Context, TokenError};
 pub use item::{Item, WriterState};
-pub use marker::{LogId, Marker, MarkerError, Seen};
+pub use marker::{DeliveredItem, LogId, Marker, MarkerError};
 pub use range::{KeyRange, RangeError};
 
 use serde::{Deserialize, Serialize};

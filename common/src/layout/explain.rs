@@ -222,9 +222,9 @@ fn lines(layout: &Layout, statistics: &Statistics, problem: &Problem) -> Vec<Str
 fn bound(statistics: &Statistics, problem: &Problem) -> Option<String> {
     let larger = statistics.partition_size.checked_add(1)?;
     let limit = problem.shortfall(larger)?.zone_limit;
-    let room = problem.zone_room(larger);
-    let full: Vec<&str> = (problem.zones.iter().zip(&room))
-        .filter(|&(_, &room)| room < limit)
+    let slots = problem.zone_slots(larger);
+    let full: Vec<&str> = (problem.zones.iter().zip(&slots))
+        .filter(|&(_, &slots)| slots < limit)
         .map(|(name, _)| name.as_str())
         .collect();
     if full.len() == problem.zones.len() {

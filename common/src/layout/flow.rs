@@ -13,7 +13,7 @@ const UNREACHED: u32 = u32::MAX;
 struct Arc {
     to: u32,
     /// What may still be pushed.
-    room: u32,
+    residual: u32,
     cost: i32,
 }
 
@@ -31,15 +31,15 @@ impl Network {
 
     /// Adds an arc and returns its name for [`Network::flow`].
     pub(super) fn add(&mut self, from: usize, to: usize, capacity: u32, cost: u8) -> usize {
-        self.arcs.push(Arc { to: to as u32, room: capacity, cost: i32::from(cost) });
-        self.arcs.push(Arc { to: from as u32, room: 0, cost: -i32::from(cost) });
+        self.arcs.push(Arc { to: to as u32, residual: capacity, cost: i32::from(cost) });
+        self.arcs.push(Arc { to: from as u32, residual: 0, cost: -i32::from(cost) });
         self.from.extend([from as u32, to as u32]);
         self.arcs.len() - 2
     }
 
     /// What flows over an arc.
     pub(super) fn flow(&self, arc: usize) -> u32 {
-        self.arcs[arc + 1].room
+        self.arcs[arc + 1].residual
     }
 
     /// Pushes as much as possible from `source` to `sink` at the least cost; returns how much.
@@ -74,9 +74,9 @@ impl Network {
             }
             for &arc in outgoing.of(vertex) {
                 let arc = arc as usize;
-                let Arc { to, room, .. } = self.arcs[arc];
+                let Arc { to, residual, .. } = self.arcs[arc];
                 let there = so_far + self.reduced(arc, potential);
-                if room > 0 && there < distance[to as usize] {
+                if residual > 0 && there < distance[to as usize] {
                     distance[to as usize] = there;
                     queue.push(Reverse((there, to as usize)));
                 }
@@ -93,7 +93,7 @@ impl Network {
     }
 
     fn is_tight(&self, arc: usize, potential: &[i32]) -> bool {
-        self.arcs[arc].room > 0 && self.reduced(arc, potential) == 0
+        self.arcs[arc].residual > 0 && self.reduced(arc, potential) == 0
     }
 
     /// Steps from `source` over tight arcs; none if `sink` cannot be reached over them.
@@ -132,13 +132,13 @@ impl Network {
         loop {
             let here = path.last().map_or(source, |&arc| self.arcs[arc].to as usize);
             if here == sink {
-                let amount = path.iter().map(|&arc| self.arcs[arc].room).min().unwrap_or(0);
+                let amount = path.iter().map(|&arc| self.arcs[arc].residual).min().unwrap_or(0);
                 for &arc in &path {
-                    self.arcs[arc].room -= amount;
-                    self.arcs[arc ^ 1].room += amount;
+                    self.arcs[arc].residual -= amount;
+                    self.arcs[arc ^ 1].residual += amount;
                 }
                 pushed += u64::from(amount);
-                let full = path.iter().position(|&arc| self.arcs[arc].room == 0).unwrap_or(0);
+                let full = path.iter().position(|&arc| self.arcs[arc].residual == 0).unwrap_or(0);
                 path.truncate(full);
                 continue;
             }
@@ -198,7 +198,7 @@ mod tests {
         // Taking the free arc 1→3 first would block the only way to push 2: it must be undone.
         let mut network = Network::new(4);
         let arcs = [(0, 1, 1, 0), (0, 2, 1, 1), (1, 2, 1, 0), (1, 3, 1, 1), (2, 3, 1, 0)]
-            .map(|(a, b, room, cost)| (network.add(a, b, room, cost), cost));
+            .map(|(a, b, residual, cost)| (network.add(a, b, residual, cost), cost));
         assert_eq!(network.solve(0, 3), 2);
         assert_eq!(arcs.map(|(arc, _)| network.flow(arc)), [1, 1, 0, 1, 1]);
         assert_eq!(arcs.iter().map(|&(arc, cost)| network.flow(arc) * u32::from(cost)).sum::<u32>(), 2);

@@ -68,13 +68,13 @@ impl Problem {
     }
 
     /// The partitions of `size` bytes that `node` can take.
-    fn room(&self, node: usize, size: u64) -> u64 {
+    fn slots(&self, node: usize, size: u64) -> u64 {
         (self.capacity[node] / size).min(self.partitions as u64)
     }
 
     /// The partitions of `size` bytes that each zone can take, before any limit of redundancy.
-    pub(super) fn zone_room(&self, size: u64) -> Vec<u64> {
-        self.members.iter().map(|nodes| nodes.iter().map(|&node| self.room(node, size)).sum()).collect()
+    pub(super) fn zone_slots(&self, size: u64) -> Vec<u64> {
+        self.members.iter().map(|nodes| nodes.iter().map(|&node| self.slots(node, size)).sum()).collect()
     }
 
     /// Most copies that a zone may hold under the redundancy.
@@ -84,14 +84,14 @@ impl Problem {
 
     /// What stands against partitions of `size` bytes; none if an assignment exists.
     pub(super) fn shortfall(&self, size: u64) -> Option<Shortfall> {
-        let room = self.zone_room(size);
+        let slots = self.zone_slots(size);
         let all = self.partitions as u64;
         let spread = self.redundancy as u64 * all;
         let free = (self.copies - self.redundancy) as u64 * all;
         // Each group of sources with what it needs and what it may send to one zone.
         [(spread, all), (spread + free, all + free)]
             .into_iter()
-            .find(|&(need, limit)| room.iter().map(|&room| room.min(limit)).sum::<u64>() < need)
+            .find(|&(need, limit)| slots.iter().map(|&slots| slots.min(limit)).sum::<u64>() < need)
             .map(|(_, zone_limit)| Shortfall { zone_limit })
     }
 
@@ -140,7 +140,7 @@ impl Problem {
             }
         }
         for node in 0..node_count {
-            network.add(at_node(node), sink, self.room(node, size) as u32, 0);
+            network.add(at_node(node), sink, self.slots(node, size) as u32, 0);
         }
         if network.solve(source, sink) != (self.partitions * self.copies) as u64 {
             return None;
@@ -170,7 +170,7 @@ impl Problem {
                 received[usize::from(*node)] += u64::from(!held.contains(node));
             }
         }
-        let room: Vec<u64> = (0..node_count).map(|node| self.room(node, size)).collect();
+        let slots: Vec<u64> = (0..node_count).map(|node| self.slots(node, size)).collect();
         // What the k-th copy adds to the sum is (2k - 1) / capacity; compared without division.
         let cheaper = |(a, ka): (usize, u64), (b, kb): (usize, u64)| {
             u128::from(2 * ka - 1) * u128::from(self.capacity[b])
@@ -188,7 +188,7 @@ impl Problem {
                     let mut best = (giver, received[giver]);
                     for node in 0..node_count {
                         let offer = (node, received[node] + 1);
-                        if stored[node] < room[node]
+                        if stored[node] < slots[node]
                             && cheaper(offer, best)
                             && !copies.contains(&(node as u16))
                             && self.may_replace(copies, slot, node)

@@ -184,7 +184,7 @@ pub async fn authenticate(
 }
 
 /// A key, what a session leaves of its rights, and that session's secret.
-type Found = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
+type Credentials = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
 
 /// The key that an id means; with a security token, the one that the session was made with.
 async fn credentials(
@@ -192,7 +192,7 @@ async fn credentials(
     request: RequestHead<'_>,
     id: &str,
     keys: &dyn KeyLookup,
-) -> Result<Found, AuthError> {
+) -> Result<Credentials, AuthError> {
     let token =
         unique(request.headers, "x-amz-security-token").or_else(|| request.query.get("X-Amz-Security-Token"));
     credentials_of(now_secs, id, token, keys).await
@@ -203,7 +203,7 @@ pub(super) async fn credentials_of(
     id: &str,
     token: Option<&str>,
     keys: &dyn KeyLookup,
-) -> Result<Found, AuthError> {
+) -> Result<Credentials, AuthError> {
     let claimed = match token {
         None => None,
         Some(token) => Some(Claimed::parse(token).ok_or(AuthError::SecurityToken)?),

@@ -158,7 +158,7 @@ impl Digesting {
     }
 
     /// As [`Digesting::update`] for much, in other threads.
-    async fn update_beside(
+    async fn update_in_pool(
         self,
         env: &Env,
         together: &Arc<Together>,
@@ -215,7 +215,7 @@ impl DigestTask {
                     continue;
                 }
                 let is_due = tokio::time::timeout(DIGEST_GATHER, are_due.wait_for(|due| *due >= taken));
-                match state.update_beside(&env, &together, block, async { drop(is_due.await) }).await {
+                match state.update_in_pool(&env, &together, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,
                 }

@@ -19,7 +19,7 @@ use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
 use super::references::{Referred, not_fresh};
 use crate::error::DomainError;
-use crate::limits::{IN_LINE_BYTES, LEAST_BYTES, PUT_BLOCKS_IN_FLIGHT, STANDING_STILL};
+use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, PUT_BLOCKS_IN_FLIGHT, UPLOAD_STALL_TIMEOUT};
 use crate::rows::moment::Moment;
 use crate::store::{StoreError, row_bytes};
 use bytes::{Buf as _, Bytes};
@@ -98,14 +98,14 @@ impl Filling<'_> {
     }
 }
 
-/// How long the client has been waited for since it last sent [`LEAST_BYTES`].
+/// How long the client has been waited for since it last sent [`MIN_PROGRESS_BYTES`].
 #[derive(Default)]
-struct Standing {
+struct StallGuard {
     waited: Duration,
     moved: usize,
 }
 
-impl Standing {
+impl StallGuard {
     /// The next piece. Who `holds` memory that others want, and keeps us waiting, is sent away.
     async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
         let piece = loop {
@@ -120,7 +120,7 @@ impl Standing {
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
                 () = wanted => {
-                    let left = STANDING_STILL.saturating_sub(self.waited + began.elapsed());
+                    let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
                     tokio::time::timeout(left, body.next()).await.ok()
                 }
             };
@@ -135,7 +135,7 @@ impl Standing {
             }
         };
         self.moved += piece.as_ref().map_or(0, Bytes::len);
-        if self.moved >= LEAST_BYTES {
+        if self.moved >= MIN_PROGRESS_BYTES {
             *self = Self::default();
         }
         Ok(piece)
@@ -168,7 +168,7 @@ impl Sends {
 }
 
 /// Awaits `work` while sends go on; a failed send ends it.
-async fn beside<T>(sends: &mut Sends, work: impl Future<Output = T>) -> Result<T, DomainError> {
+async fn while_sending<T>(sends: &mut Sends, work: impl Future<Output = T>) -> Result<T, DomainError> {
     let mut work = pin!(work);
     loop {
         // Biased: sends are few and each ends once, so they can't keep `work` from its turn.
@@ -189,7 +189,7 @@ struct Receiver<'a> {
     since: Moment,
     /// When to renew them next (of `Env::now`).
     renew_at: Duration,
-    standing: Standing,
+    stall_guard: StallGuard,
 }
 
 /// Takes in a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
@@ -210,7 +210,7 @@ pub(crate) async fn receive(
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
         renew_at: blocks.rows.env.now() + HEARTBEAT,
-        standing: Standing::default(),
+        stall_guard: StallGuard::default(),
     };
     let mut size = 0u64;
     let mut filling: Option<Filling<'_>> = None;
@@ -285,8 +285,8 @@ impl<'a> Receiver<'a> {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // At its end the time-out still polls the body first: a body that never waits must not put off a renewal.
             if !left.is_zero() {
-                let next = tokio::time::timeout(left, self.standing.next(body, holds));
-                if let Ok(piece) = beside(&mut self.sends, next).await? {
+                let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
+                if let Ok(piece) = while_sending(&mut self.sends, next).await? {
                     return piece;
                 }
             }
@@ -304,7 +304,7 @@ impl<'a> Receiver<'a> {
         let oldest = self.sends.oldest();
         let blocks = self.blocks.clone();
         let renewal = blocks.renew(self.target.version, &self.target.owner, &stored, self.since);
-        let renewed = beside(&mut self.sends, renewal).await??;
+        let renewed = while_sending(&mut self.sends, renewal).await??;
         self.renew_at = blocks.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
         if let Some(since) = renewed {
             self.since = oldest.map_or(since, |oldest| oldest.min(since));
@@ -321,7 +321,7 @@ impl<'a> Receiver<'a> {
             _ => &self.blocks.memory.uploads,
         };
         let claim = memory.claim(2 * plain);
-        let claim = beside(&mut self.sends, claim).await??;
+        let claim = while_sending(&mut self.sends, claim).await??;
         let capacity = plain + block::OVERHEAD;
         // Without a known length most bodies are small: let it grow.
         let mut envelope =
@@ -353,7 +353,7 @@ impl<'a> Receiver<'a> {
         let digests = self
             .digests
             .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
-        beside(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
+        while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
         let seal = move || {
             let hash = Hash::of(&plain);
@@ -363,7 +363,7 @@ impl<'a> Receiver<'a> {
         let (hash, packed) = if len <= IN_LINE_BYTES {
             seal()
         } else {
-            beside(&mut self.sends, self.blocks.rows.env.run_blocking(seal)).await??
+            while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(seal)).await??
         };
         let envelope = match packed {
             Some(packed) => match claim.split(packed.len()) {

@@ -16,9 +16,9 @@
 
 use super::Control;
 use super::types::Bucket;
-use super::usage::{Admitted, Amount, Limits, Room, Usage};
+use super::usage::{Admitted, Amount, Limits, QuotaCheck, Usage};
 use crate::error::DomainError;
-use crate::limits::QUOTA_PATIENCE;
+use crate::limits::QUOTA_WAIT_TIMEOUT;
 use futures::future::BoxFuture;
 use hayloft_common::schema::{BucketRow, Quotas};
 use std::sync::Arc;
@@ -52,12 +52,12 @@ impl Control {
         let (usage, came) = (self.usages.of(bucket.id()), self.rows.env.now());
         if let Some((admitted, is_due)) = usage.admit_by_share(came, &limits, more) {
             if is_due {
-                self.count_beside(&usage, &bucket.row);
+                self.count_in_background(&usage, &bucket.row);
             }
             return Ok(Some(admitted));
         }
         self.count_now(&usage, &bucket.row, came).await?;
-        if let Room::There(admitted) = usage.judge(&limits, more) {
+        if let QuotaCheck::Fits(admitted) = usage.judge(&limits, more) {
             return Ok(Some(admitted));
         }
         // Quotas may have been raised, and the write may replace something.
@@ -65,16 +65,16 @@ impl Control {
         let (limits, mut pause) = (most(&row.quotas.value), PAUSE);
         loop {
             let (may_change, n, used) = match usage.judge(&limits, more) {
-                Room::There(admitted) => return Ok(Some(admitted)),
-                Room::Doubtful(n, used) => {
-                    (self.rows.env.now().saturating_sub(came) < QUOTA_PATIENCE, n, used)
+                QuotaCheck::Fits(admitted) => return Ok(Some(admitted)),
+                QuotaCheck::Undecided(n, used) => {
+                    (self.rows.env.now().saturating_sub(came) < QUOTA_WAIT_TIMEOUT, n, used)
                 }
                 // A node that lags still counts what was removed a moment ago.
-                Room::Lacking(n, used) => (pause < 4 * PAUSE, n, used),
+                QuotaCheck::Exceeded(n, used) => (pause < 4 * PAUSE, n, used),
             };
             if may_change {
                 tokio::time::sleep(pause).await;
-                pause = (2 * pause).min(QUOTA_PATIENCE);
+                pause = (2 * pause).min(QUOTA_WAIT_TIMEOUT);
                 self.count_now(&usage, &row, self.rows.env.now()).await?;
                 continue;
             }
@@ -99,7 +99,7 @@ impl Control {
     }
 
     /// Counts beside the request, unless somebody is at it.
-    fn count_beside(&self, usage: &Arc<Usage>, row: &BucketRow) {
+    fn count_in_background(&self, usage: &Arc<Usage>, row: &BucketRow) {
         let Ok(turn) = usage.counting.clone().try_lock_owned() else { return };
         let (env, store, usage, row) =
             (self.rows.env.clone(), self.rows.store.clone(), usage.clone(), row.clone());

@@ -70,11 +70,11 @@ impl Drop for Admitted {
 }
 
 /// Whether there is room.
-pub(super) enum Room {
-    There(Admitted),
+pub(super) enum QuotaCheck {
+    Fits(Admitted),
     /// Only if writes under way come to nothing, or are counted already.
-    Doubtful(usize, i64),
-    Lacking(usize, i64),
+    Undecided(usize, i64),
+    Exceeded(usize, i64),
 }
 
 impl Usage {
@@ -95,24 +95,24 @@ impl Usage {
         let (began, counted) = numbers.counted?;
         let since = plus(numbers.since, more);
         let is_within = |share: i64| {
-            let room = minus(from_fn(|n| most[n].unwrap_or(i64::MAX)), counted);
-            (0..more.len()).all(|n| more[n] <= 0 || since[n].saturating_mul(share) <= room[n])
+            let remaining = minus(from_fn(|n| most[n].unwrap_or(i64::MAX)), counted);
+            (0..more.len()).all(|n| more[n] <= 0 || since[n].saturating_mul(share) <= remaining[n])
         };
         let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * SHARE);
         is_within(SHARE).then(|| (self.admit(&mut numbers, more), is_due))
     }
 
     /// Judges by a count made just now.
-    pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> Room {
+    pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
         let mut numbers = self.numbers.lock();
         let counted = numbers.counted.map(|(_, counted)| counted).unwrap_or_default();
         let with_others = plus(counted, numbers.since);
         if let Some(n) = beyond(most, counted, more) {
-            Room::Lacking(n, counted[n])
+            QuotaCheck::Exceeded(n, counted[n])
         } else if let Some(n) = beyond(most, with_others, more) {
-            Room::Doubtful(n, with_others[n])
+            QuotaCheck::Undecided(n, with_others[n])
         } else {
-            Room::There(self.admit(&mut numbers, more))
+            QuotaCheck::Fits(self.admit(&mut numbers, more))
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Only our waiting counts: a client is not blamed for what takes long here.
 
-use crate::limits::LEAST_BYTES;
+use crate::limits::MIN_PROGRESS_BYTES;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -31,7 +31,7 @@ impl StallTimer {
             self.waited += since.elapsed();
         }
         self.moved += bytes;
-        if self.moved >= LEAST_BYTES {
+        if self.moved >= MIN_PROGRESS_BYTES {
             self.reset();
         }
     }
@@ -78,7 +78,7 @@ mod tests {
             sleep(LIMIT).await;
         }
         assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "we did not wait");
-        timer.moved(LEAST_BYTES);
+        timer.moved(MIN_PROGRESS_BYTES);
         assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "enough has come");
     }
 }

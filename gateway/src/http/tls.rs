@@ -119,7 +119,7 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
     env.run_blocking(move || {
         let certificate = read_file(&files.certificate)?;
         let key = read_file(&files.key)?;
-        if is_open_to_strangers(&files.key) {
+        if is_world_readable(&files.key) {
             let key = files.key.display();
             tracing::warn!(%key, "other users can read the key of the certificate: chmod 600, or 640 with its group");
         }
@@ -132,7 +132,7 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
     .map_err(|_| TlsError::Stopping)?
 }
 
-fn is_open_to_strangers(path: &Path) -> bool {
+fn is_world_readable(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|meta| meta.permissions().mode() & 0o004 != 0)
 }
 

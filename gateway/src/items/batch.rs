@@ -68,7 +68,7 @@ impl Items {
         if items.is_empty() {
             return Ok(());
         }
-        let _room = self.admit(bucket, &items).await?;
+        let _quota = self.admit(bucket, &items).await?;
         let total = items.len();
         self.store().insert(bucket.id(), items).await.map_err(of_total(total))
     }

@@ -48,7 +48,7 @@ impl Items {
         let item = insert_of(partition_key, sort_key, seen, value);
         self.check_insert(&item)?;
         let items = vec![item];
-        let _room = self.admit(bucket, &items).await?;
+        let _quota = self.admit(bucket, &items).await?;
         self.store().insert(bucket.id(), items).await.map_err(of_total(1))
     }
 

@@ -221,7 +221,7 @@ impl Serialize for Entries<'_> {
 /// A search with what it found.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Found<'a> {
+struct SearchResult<'a> {
     #[serde(flatten)]
     search: &'a Search,
     items: Entries<'a>,
@@ -230,11 +230,11 @@ struct Found<'a> {
 }
 
 /// The answer to a ReadBatch.
-pub struct FoundAll<'a>(pub &'a [Search], pub &'a [RangePage]);
+pub struct ReadBatchResponse<'a>(pub &'a [Search], pub &'a [RangePage]);
 
-impl Serialize for FoundAll<'_> {
+impl Serialize for ReadBatchResponse<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(self.0.iter().zip(self.1).map(|(search, page)| Found {
+        serializer.collect_seq(self.0.iter().zip(self.1).map(|(search, page)| SearchResult {
             search,
             items: Entries(&page.items),
             more: page.next.is_some(),
@@ -244,9 +244,9 @@ impl Serialize for FoundAll<'_> {
 }
 
 /// The answer to a PollRange.
-pub struct Seen<'a>(pub &'a RangeSeen);
+pub struct PollRangeResponse<'a>(pub &'a RangeSeen);
 
-impl Serialize for Seen<'_> {
+impl Serialize for PollRangeResponse<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
@@ -344,7 +344,7 @@ mod tests {
     #[test]
     fn searches_are_repeated_with_their_defaults() {
         let searches: Vec<Search> = parse(br#"[{"partitionKey": "p", "limit": 3}]"#).unwrap();
-        let text = write(&FoundAll(&searches, &[RangePage::default()]), 0);
+        let text = write(&ReadBatchResponse(&searches, &[RangePage::default()]), 0);
         let wanted = json!([{
             "partitionKey": "p", "prefix": null, "start": null, "end": null, "limit": 3, "reverse": false,
             "singleItem": false, "conflictsOnly": false, "tombstones": false,

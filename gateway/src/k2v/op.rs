@@ -236,7 +236,7 @@ impl Call<'_> {
         let wanted: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
         let found = self.gateway.items.read_batch(self.bucket, &wanted).await?;
         drop(wanted);
-        let body = found.into_bytes(|pages| json::write(&json::FoundAll(&searches, &pages), 4096));
+        let body = found.into_bytes(|pages| json::write(&json::ReadBatchResponse(&searches, &pages), 4096));
         drop(claimed);
         Ok(json_answer(body))
     }
@@ -267,7 +267,9 @@ impl Call<'_> {
         let waits = poll.marker.is_some();
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
         match self.waiting(&request, waits, polled).await? {
-            Some(seen) => Ok(json_answer(seen.into_bytes(|seen| json::write(&json::Seen(&seen), 4096)))),
+            Some(seen) => {
+                Ok(json_answer(seen.into_bytes(|seen| json::write(&json::PollRangeResponse(&seen), 4096))))
+            }
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
         }
     }

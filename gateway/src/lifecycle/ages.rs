@@ -3,7 +3,7 @@
 use crate::domain::VersionEntry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Position {
     /// It is the object.
     Latest,
     /// It was replaced then, as were so many newer ones.
@@ -23,7 +23,7 @@ pub(super) struct Ages {
 
 impl Ages {
     /// Takes the next entry of a listing. Gives those of which the place is known by that, if a rule may ask for it.
-    pub(super) fn see(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Place)> {
+    pub(super) fn see(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
         let written = entry.version.modified_ms;
         let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
         let Some((_, since_ms)) = replaced else {
@@ -34,17 +34,17 @@ impl Ages {
                 return lone.into_iter().collect();
             }
             // What was replaced between two pages has no newer one here, and waits for the next round.
-            let latest = entry.is_latest.then_some((entry, Place::Latest));
+            let latest = entry.is_latest.then_some((entry, Position::Latest));
             return lone.into_iter().chain(latest).collect();
         };
         self.marker = None;
         self.old += 1;
-        vec![(entry, Place::Old { since_ms, newer: self.old - 1 })]
+        vec![(entry, Position::Old { since_ms, newer: self.old - 1 })]
     }
 
     /// The last one, when nothing more comes.
-    pub(super) fn end(&mut self) -> Option<(VersionEntry, Place)> {
-        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Place::LoneMarker))
+    pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
+        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::LoneMarker))
     }
 }
 
@@ -57,7 +57,7 @@ mod tests {
     use hayloft_common::stamp::Stamp;
 
     #[test]
-    fn places_are_known_once_the_next_has_gone_by() {
+    fn a_position_is_known_after_the_next_entry() {
         let entry = |key: &str, modified_ms, is_latest, is_marker: bool| VersionEntry {
             key: key.to_owned(),
             name: VersionName::Null,
@@ -86,17 +86,17 @@ mod tests {
             found.extend(ages.see(entry(key, written, is_latest, is_marker)));
         }
         found.extend(ages.end());
-        let found: Vec<_> = found.iter().map(|(entry, place)| (entry.key.as_str(), *place)).collect();
-        let old = |since_ms, newer| Place::Old { since_ms, newer };
+        let found: Vec<_> = found.iter().map(|(entry, position)| (entry.key.as_str(), *position)).collect();
+        let old = |since_ms, newer| Position::Old { since_ms, newer };
         assert_eq!(
             found,
             [
-                ("a", Place::Latest),
+                ("a", Position::Latest),
                 ("a", old(9, 0)),
                 ("a", old(7, 1)),
-                ("b", Place::LoneMarker),
+                ("b", Position::LoneMarker),
                 ("c", old(6, 0)),
-                ("d", Place::LoneMarker),
+                ("d", Position::LoneMarker),
             ]
         );
     }

@@ -15,7 +15,7 @@ use crate::domain::{
     UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart,
 };
 use crate::s3::tags_of;
-use ages::{Ages, Place};
+use ages::{Ages, Position};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
@@ -29,10 +29,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How often a gateway looks for buckets to go through, unless it is told of one.
-const INTERVAL: Duration = Duration::from_mins(10);
+const POLL_INTERVAL: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals between two rests.
-const STRETCH: usize = 50;
+const BATCH_SIZE: usize = 50;
 
 /// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub struct Removed {
 /// Goes through the buckets for as long as the gateway is there. `answered`: what others ask of it.
 pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
     // Not all gateways in the same moment.
-    let mut pause = Duration::from_millis(env.random_u64() % INTERVAL.as_millis() as u64);
+    let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
     while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
         if let Err(error) = gateway.control.keep_schedules().await {
             tracing::warn!(%error, "snapshots that are due could not be taken; they will be");
@@ -77,7 +77,7 @@ pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
         if let Err(error) = run_due(&gateway, &env, &answered).await {
             tracing::warn!(%error, "the lifecycle rules of buckets could not be read");
         }
-        pause = INTERVAL;
+        pause = POLL_INTERVAL;
     }
 }
 
@@ -116,7 +116,7 @@ fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
 }
 
 /// What was found, and where it stands among the versions of its key.
-type Seen = (VersionEntry, Place);
+type Candidate = (VersionEntry, Position);
 
 /// A round through one bucket.
 struct Round<'a> {
@@ -190,25 +190,25 @@ impl Round<'_> {
         }
     }
 
-    async fn judge(&mut self, seen: Vec<Seen>) -> Result<(), DomainError> {
+    async fn judge(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
         let now_ms = self.env.wall_millis();
         let mut due = seen;
-        due.retain(|(entry, place)| self.is_due(entry, *place, None, now_ms));
+        due.retain(|(entry, position)| self.is_due(entry, *position, None, now_ms));
         while !due.is_empty() {
-            let stretch = due.drain(..due.len().min(STRETCH)).collect();
-            self.remove(stretch, now_ms).await?;
+            let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
+            self.remove(batch, now_ms).await?;
             self.rest().await?;
         }
         Ok(())
     }
 
     /// Removes what is due, once its tags say so too, and if nothing keeps it.
-    async fn remove(&mut self, due: Vec<Seen>, now_ms: u64) -> Result<(), DomainError> {
+    async fn remove(&mut self, due: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
         let (round, at_once) = (&*self, self.pace.at_once());
         let confirmed = due.into_iter().map(|seen| round.with_tags(seen, now_ms));
-        let due: Vec<Option<Seen>> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
-        let (latest, old): (Vec<Seen>, Vec<Seen>) =
-            due.into_iter().flatten().partition(|(_, place)| *place == Place::Latest);
+        let due: Vec<Option<Candidate>> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
+        let (latest, old): (Vec<Candidate>, Vec<Candidate>) =
+            due.into_iter().flatten().partition(|(_, position)| *position == Position::Latest);
         let latest = latest.into_iter().map(|(entry, _)| entry).collect();
         let objects = self.gateway.objects.expire(&self.bucket, latest, at_once).await?;
         let removals = old.into_iter().map(|seen| round.remove_old(seen));
@@ -219,9 +219,12 @@ impl Round<'_> {
     }
 
     /// False if something keeps it.
-    async fn remove_old(&self, (entry, place): Seen) -> Result<bool, DomainError> {
-        let only =
-            if place == Place::LoneMarker { VersionKind::DeleteMarker } else { VersionKind::Noncurrent };
+    async fn remove_old(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
+        let only = if position == Position::LoneMarker {
+            VersionKind::DeleteMarker
+        } else {
+            VersionKind::Noncurrent
+        };
         match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, only).await {
             Err(DomainError::Locked { .. }) => Ok(false),
             done => done.map(|()| true),
@@ -229,9 +232,13 @@ impl Round<'_> {
     }
 
     /// What is due by its tags, too, if the rules ask for any.
-    async fn with_tags(&self, (entry, place): Seen, now_ms: u64) -> Result<Option<Seen>, DomainError> {
+    async fn with_tags(
+        &self,
+        (entry, position): Candidate,
+        now_ms: u64,
+    ) -> Result<Option<Candidate>, DomainError> {
         if !self.rules.has_tags() {
-            return Ok(Some((entry, place)));
+            return Ok(Some((entry, position)));
         }
         let name = Some(entry.name);
         let tags = match self.gateway.objects.head_version(&self.bucket, &entry.key, name, None).await {
@@ -240,15 +247,15 @@ impl Round<'_> {
             Err(DomainError::NoSuchVersion { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        Ok(self.is_due(&entry, place, Some(&tags), now_ms).then_some((entry, place)))
+        Ok(self.is_due(&entry, position, Some(&tags), now_ms).then_some((entry, position)))
     }
 
-    fn is_due(&self, entry: &VersionEntry, place: Place, tags: Option<&[Tag]>, now_ms: u64) -> bool {
+    fn is_due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> bool {
         let aged = |since_ms| Aged { key: &entry.key, size: entry.version.size, tags, since_ms };
-        match place {
-            Place::Latest => self.rules.expires(&aged(entry.version.modified_ms), now_ms),
-            Place::Old { since_ms, newer } => self.rules.drops_old(&aged(since_ms), newer, now_ms),
-            Place::LoneMarker => self.rules.drops_marker(&aged(entry.version.modified_ms), now_ms),
+        match position {
+            Position::Latest => self.rules.expires(&aged(entry.version.modified_ms), now_ms),
+            Position::Old { since_ms, newer } => self.rules.drops_old(&aged(since_ms), newer, now_ms),
+            Position::LoneMarker => self.rules.drops_marker(&aged(entry.version.modified_ms), now_ms),
         }
     }
 

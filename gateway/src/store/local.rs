@@ -54,9 +54,9 @@ impl Beside {
             return None;
         }
         let permit = self.reads.clone().try_acquire_owned().ok()?;
-        let patience = cluster.hedge_delay(node, Class::Bulk);
+        let timeout = cluster.hedge_delay(node, Class::Bulk);
         let read = async {
-            let found = cluster.call(node, &FindBlock { block }, Body::empty(), patience).await;
+            let found = cluster.call(node, &FindBlock { block }, Body::empty(), timeout).await;
             let (found, _) = found.map_err(|error| error.to_string())?;
             let read = cluster.env().run_blocking(move || {
                 let _permit = permit;
@@ -64,7 +64,7 @@ impl Beside {
             });
             read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
         };
-        let error = match tokio::time::timeout(patience, read).await {
+        let error = match tokio::time::timeout(timeout, read).await {
             Ok(Ok(plain)) => return Some(plain),
             Ok(Err(error)) => error,
             Err(_) => "it takes too long".into(),
