@@ -38,15 +38,13 @@ const SAMPLE_PIECE: usize = 4 << 10;
 pub enum EnvelopeError {
     #[error("the block envelope is empty")]
     Empty,
-    #[error(
-        "block envelope of kind {0} is not known to this program (it knows 0 = raw, 1 = zstd); upgrade it"
-    )]
+    #[error("unknown block envelope kind {0} (this release supports 0 = raw and 1 = zstd); upgrade Hayloft")]
     UnknownKind(u8),
     #[error("the block expands to {size} bytes, more than the {max} allowed")]
     TooLarge { size: u64, max: usize },
-    #[error("the block's compressed payload is damaged: {0}")]
+    #[error("the block's compressed payload is corrupt: {0}")]
     Damaged(String),
-    #[error("the block's bytes hash to {found}, not to {expected}")]
+    #[error("the block is corrupt: its hash is {found}, expected {expected}")]
     WrongHash { expected: Hash, found: Hash },
 }
 
@@ -170,7 +168,7 @@ fn decompress(frame: &[u8], size: usize) -> Result<Vec<u8>, EnvelopeError> {
         if plain.len() == size {
             Ok(plain)
         } else {
-            Err(EnvelopeError::Damaged(format!("{} bytes where {size} were announced", plain.len())))
+            Err(EnvelopeError::Damaged(format!("decompressed to {} bytes, expected {size}", plain.len())))
         }
     })
 }

@@ -35,7 +35,7 @@ pub fn well() {
 fn tell(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = send(&path, message) {
-        tracing::warn!(%error, message, "the manager of services can't be told");
+        tracing::warn!(%error, message, "cannot notify the service manager; check NOTIFY_SOCKET");
     }
 }
 

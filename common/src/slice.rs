@@ -24,7 +24,7 @@ const LEVELS: usize = 52;
 
 /// The slice proves nothing: damaged, of another block, or of another range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the slice does not belong to the block")]
+#[error("the slice does not match the block's hash")]
 pub struct NotOfBlock;
 
 /// Whether a block of `len` bytes has a slice for `range`.

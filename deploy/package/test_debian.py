@@ -170,7 +170,7 @@ def test_data_outlives_upgrade_and_removal(machine: pathlib.Path) -> None:
         config.write_text(config.read_text() + '\n[log]\nlevel = "debug"\n[limits]\nmax_connections = 77\n')
         gateway.process.send_signal(1)
         end = time.monotonic() + 20
-        while "the configuration was read again" not in gateway.log.read_text():
+        while "configuration reloaded" not in gateway.log.read_text():
             assert time.monotonic() < end, gateway.log.read_text()
             time.sleep(0.05)
         assert "limits.max_connections" in gateway.log.read_text()

@@ -220,7 +220,7 @@ pub async fn run(
     if !secure && ports.proxies.is_empty() && !is_local(&config.s3_api.api_bind_addr) {
         tracing::warn!(
             addr = config.s3_api.api_bind_addr,
-            "the S3 port has no TLS: whoever sees the traffic can read it (s3_api.tls_cert, or a proxy in trusted_proxies)"
+            "the S3 port has no TLS: its traffic is not encrypted. Set s3_api.tls_cert, or use a reverse proxy and list it in trusted_proxies"
         );
     }
     let setup = s3_config(config, IgnoredMetrics::new(&metrics)?);
@@ -343,7 +343,9 @@ fn is_local(addr: &str) -> bool {
 async fn layout_known(core: &Core) {
     let mut epochs = core.membership.cluster().epochs();
     if tokio::time::timeout(LAYOUT_TIMEOUT, epochs.wait_for(|epoch| *epoch > 0)).await.is_err() {
-        tracing::warn!("no storage node has told of a layout yet: S3 requests are refused until one does");
+        tracing::warn!(
+            "no layout received from a storage node yet, so S3 requests are refused. Check `storage_peers`; on a new cluster, apply a layout"
+        );
     }
 }
 

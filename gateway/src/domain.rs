@@ -101,7 +101,7 @@ impl Gateway {
     pub async fn keep_events(gateway: Weak<Self>) {
         while let Some(gateway) = gateway.upgrade() {
             if let Err(error) = gateway.events.write(&gateway.items).await {
-                tracing::debug!(%error, "events could not be written down; they will be");
+                tracing::debug!(%error, "cannot store events; will retry");
             }
             drop(gateway);
             tokio::time::sleep(EVENTS_INTERVAL).await;

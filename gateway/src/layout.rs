@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Why changes were not staged, a layout not applied, or nodes not skipped.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("version {asked} cannot be applied: the next one is {next}; look at the staged changes again")]
+    #[error("version {asked} cannot be applied: the next version is {next}; review the staged changes again")]
     WrongVersion { asked: u64, next: u64 },
     #[error("no changes are staged: assign or remove roles first")]
     NothingStaged,
@@ -40,21 +40,17 @@ pub enum ApplyError {
     Invalid(#[from] InvalidLayout),
     #[error("node {node} has no known address: connect it to the cluster first")]
     UnknownNode { node: NodeId },
-    #[error(
-        "someone else changed the layout at the same time: version {version} is the newest now; look at it again"
-    )]
+    #[error("the layout was changed concurrently and is now at version {version}; review it and try again")]
     Conflict { version: u64 },
     #[error(transparent)]
     Agree(#[from] AgreeError),
     #[error("not enough storage nodes answered: {detail}")]
     Unreachable { detail: String },
-    #[error("no change of the layout is under way: there is nothing to wait for")]
+    #[error("no layout change is in progress, so there are no nodes to skip")]
     NothingUnderWay,
-    #[error(
-        "the change under way is to version {under_way}, not {asked}; look at `hayloft layout history` again"
-    )]
+    #[error("the change in progress is to version {under_way}, not {asked}; check `hayloft layout history`")]
     OtherChange { asked: u64, under_way: u64 },
-    #[error("every node that the change to version {version} waits for can be reached: none is dead")]
+    #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
     NobodyDead { version: u64 },
     #[error(
         "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
@@ -210,7 +206,7 @@ impl LayoutManager {
         let mut rest = staged;
         rest.clear(cleared);
         if let Err(error) = self.send_staged(&rest).await {
-            tracing::warn!(%error, version, "the layout is applied, but its changes are still staged: revert them");
+            tracing::warn!(%error, version, "the layout was applied, but its staged changes could not be cleared; run `hayloft layout revert`");
         }
         Ok(Applied { layout, previous, explanation, active })
     }

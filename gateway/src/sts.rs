@@ -91,7 +91,9 @@ impl WithSts {
         let in_url = parts.uri.query().unwrap_or_default();
         let form =
             String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
-        let form = form.ok_or_else(|| S3Error::new(Code::InvalidRequest, "The body is no form."))?;
+        let form = form.ok_or_else(|| {
+            S3Error::new(Code::InvalidRequest, "The request body is not a valid URL-encoded form.")
+        })?;
         if let Some(name) = form.duplicate() {
             return Err(S3Error::argument(
                 name,
@@ -101,7 +103,10 @@ impl WithSts {
         }
         let ask = Ask { form, key: &key, now_secs, id: &info.id };
         let only_keys = || match session {
-            Some(_) => Err(S3Error::new(Code::AccessDenied, "Temporary credentials can't hand out others.")),
+            Some(_) => Err(S3Error::new(
+                Code::AccessDenied,
+                "Temporary credentials cannot be used to request new credentials. Use an access key.",
+            )),
             None => Ok(()),
         };
         match ask.form.get("Action").unwrap_or_default() {
@@ -171,7 +176,7 @@ impl Ask<'_> {
             return Err(S3Error::new(Code::MalformedPolicy, text));
         }
         if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {
-            return Err(S3Error::not_implemented(format_args!("`{name}`: write the policy itself")));
+            return Err(S3Error::not_implemented(format_args!("`{name}` (use an inline `Policy` instead)")));
         }
         let (made, until_secs) = self.credentials(&ROLE, policy.to_owned())?;
         let name = self.form.get("RoleSessionName").unwrap_or("session");

@@ -126,7 +126,7 @@ async fn dead_nodes_are_skipped_if_enough_copies_are_left() {
     stage(&admin, &[&nodes[3]], &[&nodes[0]], json!({})).await;
     assert_eq!(apply(&admin, 2).await.0, StatusCode::OK);
     let (_, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;
-    assert!(answer["message"].as_str().unwrap().contains("none is dead"), "{answer}");
+    assert!(answer["message"].as_str().unwrap().contains("none can be skipped"), "{answer}");
 
     nodes[0].kill().await;
     let (status, _) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 1})).await;

@@ -149,5 +149,5 @@ async fn an_upload_fails_when_it_stalls_and_not_when_it_is_slow() {
     assert!(began.elapsed() > Duration::from_mins(5) && world.other.objects()["k"] == body);
     world.other.state.lock().upload_time_per_byte = Duration::from_secs(100);
     let stalled = remote.put("k", Upload { head: &head, content: &content }).await.unwrap_err();
-    assert!(stalled.to_string().contains("did not answer"), "{stalled}");
+    assert!(stalled.to_string().contains("did not respond"), "{stalled}");
 }

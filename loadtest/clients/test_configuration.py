@@ -93,7 +93,7 @@ def test_check_works_beside_running_daemons(home: Cluster) -> None:
 @pytest.mark.parametrize(
     ("keys", "message"),
     [
-        ({"data_dir": "~/hay"}, "write the absolute path"),
+        ({"data_dir": "~/hay"}, "use the absolute path"),
         ({"zone": "paris"}, "hayloft layout assign"),
         ({"data_dir": "."}, "is not empty"),
         ({"metadata_dir": "storage.toml/meta"}, "metadata_dir"),

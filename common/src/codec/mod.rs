@@ -34,7 +34,7 @@ pub trait Format: Serialize + DeserializeOwned {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CodecError {
     #[error(
-        "{what}: format {found} is not known to this program, which reads up to format {known}; upgrade it"
+        "{what}: format {found} is not supported by this release, which reads up to format {known}; upgrade Hayloft"
     )]
     UnknownFormat { what: &'static str, found: u8, known: u8 },
     #[error("{what}: empty")]

@@ -106,13 +106,13 @@ impl<'de> Reader<'de> {
 
     /// To read a part that must be there.
     fn part(&mut self) -> Result<&mut Self, Error> {
-        if self.advance() { Ok(self) } else { Err(Error::custom("a name without its content")) }
+        if self.advance() { Ok(self) } else { Err(Error::custom("a variant or map key has no value")) }
     }
 
     fn leave(&mut self, outer: Container) -> Result<(), Error> {
         let Container { left, within, .. } = self.container;
         if left > 0 && (self.kept.is_none() || within.is_some()) {
-            return Err(Error::custom(format_args!("more fields than this program knows, by {left}")));
+            return Err(Error::custom(format_args!("{left} more fields than this release supports")));
         }
         for _ in 0..left {
             IgnoredAny::deserialize(&mut self.parser)?;
@@ -295,7 +295,7 @@ struct Heads {
 
 impl Heads {
     fn checked<E: serde::de::Error>(self, len: Option<usize>) -> Result<usize, E> {
-        len.filter(|len| *len <= self.most).ok_or_else(|| E::custom("more parts than bytes"))
+        len.filter(|len| *len <= self.most).ok_or_else(|| E::custom("the declared length exceeds the input"))
     }
 }
 

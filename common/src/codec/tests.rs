@@ -85,7 +85,7 @@ fn appended_fields_are_passed_over_only_where_that_is_asked_for() {
 #[test]
 fn lengths_and_depths_without_measure_are_refused() {
     let refusal = |bytes: &[u8]| Reader::strict(bytes).read::<Shape>().unwrap_err().to_string();
-    assert_eq!(refusal(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "more parts than bytes");
-    assert_eq!(refusal(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "more parts than bytes");
+    assert_eq!(refusal(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "the declared length exceeds the input");
+    assert_eq!(refusal(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "the declared length exceeds the input");
     assert_eq!(refusal(&b"\x81\xa6Inside".repeat(100_000)), "depth limit exceeded");
 }

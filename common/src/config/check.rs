@@ -39,7 +39,8 @@ impl Check<'_> {
         show: impl Fn(T) -> String,
     ) {
         if value < min || value > max {
-            let text = format!("{} is out of range: from {} to {}", show(value), show(min), show(max));
+            let text =
+                format!("{} is out of range: it must be from {} to {}", show(value), show(min), show(max));
             self.fail(path, text);
         }
     }
@@ -48,14 +49,14 @@ impl Check<'_> {
     pub(super) fn bind_addr(&mut self, path: &str, addr: &str) {
         let Ok(parsed) = addr.parse::<SocketAddr>() else {
             let text = format!(
-                "`{addr}` is not an address to listen on: write IP:PORT, such as \"[::]:3900\" or \"127.0.0.1:3900\""
+                "`{addr}` is not a valid listen address: use IP:PORT, such as \"[::]:3900\" or \"127.0.0.1:3900\""
             );
             return self.fail(path, text);
         };
         if let Some((_, other)) =
             self.listeners.iter().find(|(taken, _)| *taken == parsed && parsed.port() != 0)
         {
-            self.fail(path, format!("`{other}` listens on {addr} too: give each its own port"));
+            self.fail(path, format!("`{other}` also listens on {addr}: use a different port for each"));
         }
         self.listeners.push((parsed, path.to_owned()));
     }
@@ -66,7 +67,7 @@ impl Check<'_> {
         let text = path.to_string_lossy();
         let Some(sign) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else { return true };
         let mut problem =
-            format!("`{text}` begins with `{sign}`, which only a shell expands: write the absolute path");
+            format!("`{text}` begins with `{sign}`, which only a shell expands: use the absolute path");
         if path.exists() {
             problem += ". A file or directory of that literal name exists in the working directory: to keep using it, put `./` in front";
         }
@@ -94,7 +95,7 @@ impl Check<'_> {
         let source = Source { key: "rpc_secret", env: "HAYLOFT_RPC_SECRET", inline, file };
         let Some(text) = self.secret("rpc_secret", &source) else {
             if self.problems.len() == before {
-                let text = "no secret is set: give `rpc_secret_file`, `rpc_secret`, HAYLOFT_RPC_SECRET_FILE or HAYLOFT_RPC_SECRET (64 hexadecimal digits, the same on every node; `openssl rand -hex 32`)";
+                let text = "no secret is set: set `rpc_secret_file`, `rpc_secret`, HAYLOFT_RPC_SECRET_FILE or HAYLOFT_RPC_SECRET (64 hexadecimal digits, the same on every node; `openssl rand -hex 32`)";
                 self.fail("rpc_secret", text.into());
             }
             return None;

@@ -44,7 +44,8 @@ impl ConsoleConfig {
         let urls = [("public_url", &self.public_url), ("oidc_issuer", &self.oidc_issuer)];
         for (key, url) in urls.into_iter().filter_map(|(key, url)| Some((key, url.as_ref()?))) {
             if !is_of_the_web(url) {
-                let text = format!("`{url}` is no address of the web: write `https://` in front");
+                let text =
+                    format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
                 check.fail(&format!("console.{key}"), text);
             }
         }

@@ -91,9 +91,12 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<DataDir
 
 pub(super) fn check(dirs: &[DataDir], metadata_dir: &Path, check: &mut Check<'_>) {
     if dirs.is_empty() {
-        check.fail("data_dir", "give at least one directory".into());
+        check.fail("data_dir", "at least one directory is required".into());
     } else if dirs.iter().all(|dir| dir.read_only) {
-        check.fail("data_dir", "every directory is read-only: new blocks have no place".into());
+        check.fail(
+            "data_dir",
+            "every directory is read-only, so new blocks cannot be stored: make at least one writable".into(),
+        );
     }
     // Among directories with a capacity, one without is more likely an oversight than a wish to fill the disk.
     let has_capacities = dirs.iter().any(|dir| !dir.read_only && dir.capacity.is_some());
@@ -104,19 +107,22 @@ pub(super) fn check(dirs: &[DataDir], metadata_dir: &Path, check: &mut Check<'_>
         }
         check.path("data_dir", &dir.path);
         if dirs[..i].iter().any(|other| other.path == dir.path) {
-            check.fail("data_dir", format!("{path} is given twice"));
+            check.fail("data_dir", format!("{path} is listed twice: remove one entry"));
         }
         if dir.path == metadata_dir {
-            check.fail("data_dir", format!("{path} is also `metadata_dir`: give each its own directory"));
+            check.fail("data_dir", format!("{path} is also `metadata_dir`: use separate directories"));
         }
         if dir.read_only && dir.capacity.is_some() {
-            check.fail("data_dir", format!("{path} is read-only: leave its capacity out"));
+            check.fail("data_dir", format!("{path} is read-only: remove its capacity"));
         }
         if dir.capacity == Some(0) {
-            check.fail("data_dir", format!("{path} has capacity 0: say read_only = true to empty it"));
+            check.fail(
+                "data_dir",
+                format!("{path} has capacity 0: to drain it, set read_only = true instead"),
+            );
         }
         if has_capacities && !dir.read_only && dir.capacity.is_none() {
-            let text = format!("{path} needs a capacity: give one for every writable directory, or for none");
+            let text = format!("{path} needs a capacity: set one for every writable directory, or for none");
             check.fail("data_dir", text);
         }
     }

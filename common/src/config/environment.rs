@@ -61,10 +61,7 @@ impl<'a> Origin<'a> {
         match place.map(|place| (place, self.variable(place))) {
             Some((_, Some(i))) => {
                 let name = &self.variables.0[i].name;
-                Problem {
-                    line: None,
-                    text: format!("{text} (the variable {name} of the environment sets it)"),
-                }
+                Problem { line: None, text: format!("{text} (set by the environment variable {name})") }
             }
             Some((place, None)) => Problem { line: Some(line_of(self.text, place)), text },
             None => Problem { line: None, text },

@@ -457,13 +457,13 @@ impl GatewayConfig {
         if !region_ok(&s3.s3_region) {
             check.fail(
                 "s3_api.s3_region",
-                format!("`{}` is not a region: letters, digits, - and _", s3.s3_region),
+                format!("`{}` is not a valid region: use only letters, digits, - and _", s3.s3_region),
             );
         }
         for region in s3.extra_regions.iter().filter(|region| !region_ok(region)) {
             check.fail(
                 "s3_api.extra_regions",
-                format!("`{region}` is not a region: letters, digits, - and _"),
+                format!("`{region}` is not a valid region: use only letters, digits, - and _"),
             );
         }
         if let Some(domain) = &s3.root_domain
@@ -471,20 +471,27 @@ impl GatewayConfig {
         {
             check.fail(
                 "s3_api.root_domain",
-                "the domain is empty: leave it out for path-style access only".into(),
+                "the domain is empty: remove the key for path-style access only".into(),
             );
         }
         for proxy in self.trusted_proxies.iter().filter(|text| Network::parse(text.trim()).is_none()) {
-            let text = format!("`{proxy}` is no address or range: write 192.0.2.7 or 192.0.2.0/24");
+            let text =
+                format!("`{proxy}` is not an IP address or CIDR range, such as 192.0.2.7 or 192.0.2.0/24");
             check.fail("trusted_proxies", text);
         }
         if let Some(url) = s3.public_url.as_ref().filter(|url| !is_of_the_web(url)) {
-            let text = format!("`{url}` is no address of the web: write `https://` in front");
+            let text = format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
             check.fail("s3_api.public_url", text);
         }
         match (&s3.tls_cert, &s3.tls_key) {
-            (Some(_), None) => check.fail("s3_api.tls_cert", "`tls_key` is missing: TLS needs both".into()),
-            (None, Some(_)) => check.fail("s3_api.tls_key", "`tls_cert` is missing: TLS needs both".into()),
+            (Some(_), None) => check.fail(
+                "s3_api.tls_cert",
+                "`tls_key` is missing: TLS needs both a certificate and a key".into(),
+            ),
+            (None, Some(_)) => check.fail(
+                "s3_api.tls_key",
+                "`tls_cert` is missing: TLS needs both a certificate and a key".into(),
+            ),
             _ => {}
         }
     }
@@ -534,10 +541,10 @@ impl File for GatewayConfig {
 
     fn complete(&mut self, check: &mut Check<'_>) {
         if self.zone.as_deref().is_some_and(|zone| zone.trim().is_empty()) {
-            check.fail("zone", "the name is empty: leave it out to prefer the nearest copy".into());
+            check.fail("zone", "the zone name is empty: remove the key to prefer the nearest copy".into());
         }
         if self.storage_peers.is_empty() {
-            check.fail("storage_peers", "give at least one storage node, as \"HOST:PORT\"".into());
+            check.fail("storage_peers", "at least one storage node is required, as \"HOST:PORT\"".into());
         }
         self.check_sizes(check);
         self.check_s3(check);

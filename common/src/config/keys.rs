@@ -14,20 +14,29 @@ use toml::de::{DeTable, DeValue, Deserializer};
 
 /// Keys that people expect, mostly from Garage's file, and what to do instead.
 const HINTS: [(&str, &str); 10] = [
-    ("replication_factor", "it belongs to the layout: `hayloft layout config --replication-factor N`"),
-    ("replication_mode", "it belongs to the layout: `hayloft layout config --replication-factor N`"),
-    ("db_engine", "there is one engine; leave it out"),
-    ("lmdb_map_size", "there is one engine; leave it out, or set `meta_cache_size`"),
-    ("use_local_tz", "lifecycle rules follow UTC; leave it out"),
-    ("trace_sink", "it is `otlp_endpoint` in the section [trace]"),
-    ("capacity", "it belongs to the layout: `hayloft layout assign NODE -z ZONE -c CAPACITY`"),
+    (
+        "replication_factor",
+        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
+    ),
+    (
+        "replication_mode",
+        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
+    ),
+    ("db_engine", "Hayloft has only one metadata engine; remove the key"),
+    ("lmdb_map_size", "Hayloft has only one metadata engine; remove the key, or set `meta_cache_size`"),
+    ("use_local_tz", "lifecycle rules always use UTC; remove the key"),
+    ("trace_sink", "use `otlp_endpoint` in the section [trace]"),
+    ("capacity", "it is part of the layout; set it with `hayloft layout assign NODE -z ZONE -c CAPACITY`"),
     (
         "zone",
-        "a storage node's zone belongs to the layout: `hayloft layout assign NODE -z ZONE -c CAPACITY`; a gateway's `zone` goes \
+        "a storage node's zone is part of the layout; set it with `hayloft layout assign NODE -z ZONE -c CAPACITY`; a gateway's `zone` goes \
          before the first section of its file",
     ),
-    ("tags", "they belong to the layout: `hayloft layout assign NODE -t TAG`"),
-    ("rpc_bind_outgoing", "gateways and nodes dial from any address; leave it out"),
+    ("tags", "tags are part of the layout; set them with `hayloft layout assign NODE -t TAG`"),
+    (
+        "rpc_bind_outgoing",
+        "gateways and nodes do not bind outgoing connections to an address; remove the key",
+    ),
 ];
 
 /// Every unknown key of `table` (at `path`, such as `s3_api.`), as problems with their line.

@@ -50,7 +50,7 @@ impl LogConfig {
     pub(super) fn check(&self, check: &mut Check<'_>) {
         use tracing_subscriber::EnvFilter;
         if let Err(error) = EnvFilter::builder().parse(&self.level) {
-            check.fail("log.level", format!("`{}` is not a log filter: {error}", self.level));
+            check.fail("log.level", format!("`{}` is not a valid log filter: {error}", self.level));
         }
     }
 }
@@ -61,7 +61,7 @@ impl TraceConfig {
             && (!url.starts_with("http://") || url.len() <= "http://".len())
         {
             let text = format!(
-                "`{url}` cannot be used: give http://HOST:PORT of a collector (put a local one in front for TLS)"
+                "`{url}` is not a supported collector URL: use http://HOST:PORT (for TLS, forward through a local collector)"
             );
             check.fail("trace.otlp_endpoint", text);
         }

@@ -18,11 +18,11 @@ pub struct Peer {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PeerError {
     #[error(
-        "`{0}` is not an address: write HOST:PORT, such as \"node1.example.org:3901\" or \"[fd00::1]:3901\""
+        "`{0}` is not a valid address: use HOST:PORT, such as \"node1.example.org:3901\" or \"[fd00::1]:3901\""
     )]
     Addr(String),
     #[error(
-        "`{0}`: before the @ stands the node's id, 64 hexadecimal digits (`hayloft-storage --config FILE --print-node-id`)"
+        "`{0}`: the part before the @ must be a node ID of 64 hexadecimal digits (see `hayloft-storage --config FILE --print-node-id`)"
     )]
     Id(String),
 }

@@ -46,7 +46,7 @@ impl<T: File> Loaded<T> {
         let mut hangups = match signal(SignalKind::hangup()) {
             Ok(hangups) => hangups,
             Err(error) => {
-                tracing::warn!(%error, "SIGHUP will not read the configuration again");
+                tracing::warn!(%error, "cannot install the SIGHUP handler; configuration changes need a restart");
                 return newest;
             }
         };
@@ -56,19 +56,22 @@ impl<T: File> Loaded<T> {
                 let read = match Self::read(&path) {
                     Ok(read) => read,
                     Err(error) => {
-                        tracing::error!(%error, "the configuration can't be used: the one in force stays");
+                        tracing::error!(%error, "cannot reload the configuration; keeping the current one");
                         continue;
                     }
                 };
                 for key in changed(&keys, &read.keys, T::LIVE) {
-                    tracing::warn!(key, "this key has changed and needs a restart");
+                    tracing::warn!(
+                        key,
+                        "this configuration key has changed and needs a restart to take effect"
+                    );
                 }
                 keys = read.keys;
                 if let Err(error) = log(read.config.log()) {
-                    tracing::error!(%error, "the log level stays as it was");
+                    tracing::error!(%error, "cannot change the log level; keeping the current one");
                 }
                 sender.send_replace(Arc::new(read.config));
-                tracing::info!(path = %path.display(), "the configuration was read again");
+                tracing::info!(path = %path.display(), "configuration reloaded");
             }
         });
         newest

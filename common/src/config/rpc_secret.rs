@@ -29,11 +29,11 @@ enum Other {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RpcSecretError {
     #[error(
-        "the secret must be 64 hexadecimal digits (32 bytes), but has {length} characters; make one with `openssl rand -hex 32`"
+        "the secret must be 64 hexadecimal digits (32 bytes), but has {length} characters; generate one with `openssl rand -hex 32`"
     )]
     NotHex { length: usize },
     #[error(
-        "{words} words are not understood: a secret, and while it is changed `next:SECRET` or `old:SECRET`, and `cluster:ID`; \
+        "cannot parse the secret ({words} words): expected one secret, optionally with `next:SECRET` or `old:SECRET` and `cluster:ID`; \
          `hayloft rotate-secret` writes them"
     )]
     Words { words: usize },

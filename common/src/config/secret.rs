@@ -58,7 +58,7 @@ pub enum SecretError {
     WorldReadable { path: PathBuf, mode: u32 },
     #[error("secret file {path} is empty", path = path.display())]
     Empty { path: PathBuf },
-    #[error("`{key}` and `{key}_file` are both set: leave one out")]
+    #[error("`{key}` and `{key}_file` are both set: remove one")]
     Both { key: &'static str },
 }
 
@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(source.resolve(&env, false).unwrap().as_deref(), Some("in-env"));
         source.inline = Some(&inline);
         let error = source.resolve(&none, false).unwrap_err();
-        assert_eq!(error.to_string(), "`k` and `k_file` are both set: leave one out");
+        assert_eq!(error.to_string(), "`k` and `k_file` are both set: remove one");
     }
 
     #[test]

@@ -16,9 +16,9 @@ pub struct UnitError {
     what: &'static str,
 }
 
-const SIZE: &str = "a size: write a number of bytes, or a number and one of K M G T P (powers of 1000) or \
+const SIZE: &str = "a size: use a number of bytes, or a number and one of K M G T P (powers of 1000) or \
                     KiB MiB GiB TiB PiB (powers of 1024), such as \"10GiB\"";
-const DURATION: &str = "a duration: write a number and one of ms s m h d w, such as \"30s\"";
+const DURATION: &str = "a duration: use a number and one of ms s m h d w, such as \"30s\"";
 const UNAMBIGUOUS_DURATION: &str =
     "a valid duration: `M` is ambiguous. Write `m` for minutes, or days for months, such as \"30d\"";
 
@@ -248,7 +248,7 @@ pub fn de_size<'de, D: Deserializer<'de>>(d: D) -> Result<u64, D::Error> {
 /// For serde: a size in bytes that must fit in memory.
 pub fn de_usize<'de, D: Deserializer<'de>>(d: D) -> Result<usize, D::Error> {
     usize::try_from(de_size(d)?)
-        .map_err(|_| de::Error::custom("this size is more than this machine can address"))
+        .map_err(|_| de::Error::custom("this size exceeds the address space of this machine"))
 }
 
 /// For serde: a duration.

@@ -101,7 +101,7 @@ fn limits_are_checked_and_all_problems_are_told_at_once() {
         problems.iter().any(|problem| problem.line == Some(line) && problem.text.starts_with(start))
     };
     assert!(told(1, "`storage_peers`: give at least one"), "{problems:?}");
-    assert!(told(2, "`block_size`: 1000 is out of range: from 64KiB to 16MiB"), "{problems:?}");
+    assert!(told(2, "`block_size`: 1000 is out of range: it must be from 64KiB to 16MiB"), "{problems:?}");
     assert!(told(4, "`s3_api.api_bind_addr`: `localhost` is not an address"), "{problems:?}");
     assert!(told(5, "`s3_api.tls_cert`: `tls_key` is missing"), "{problems:?}");
     assert!(told(7, "`cache.control_max_age`: 2m is out of range"), "{problems:?}");
@@ -113,7 +113,7 @@ fn data_directories_are_checked() {
         ("[]", "at least one"),
         ("[{ path = '/a', read_only = true }]", "every directory is read-only"),
         ("[{ path = '/a', capacity = '1T' }, { path = '/b' }]", "/b needs a capacity"),
-        ("[{ path = '/a', capacity = 1 }, { path = '/a', capacity = 2 }]", "given twice"),
+        ("[{ path = '/a', capacity = 1 }, { path = '/a', capacity = 2 }]", "listed twice"),
         ("[{ path = '/a', capacity = 0 }]", "capacity 0"),
         ("'/m'", "also `metadata_dir`"),
     ] {
@@ -131,7 +131,7 @@ fn data_dir_takes_a_list_of_paths() {
     let dirs = with("['/a', { path = '/b', preallocate = 'never' }]").unwrap().data_dir;
     assert_eq!((dirs[0].preallocate, dirs[1].preallocate), (None, Some(Preallocate::Never)));
     assert!(only(with("['/a', 5]")).contains("expected a path, or a table"));
-    assert!(only(with("['/a', '/a/']")).contains("given twice"));
+    assert!(only(with("['/a', '/a/']")).contains("listed twice"));
 }
 
 #[test]

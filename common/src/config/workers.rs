@@ -92,8 +92,8 @@ impl WorkerSettings {
             if value < least && !is_trial {
                 let (value, least) = (format_duration(value), format_duration(least));
                 let text = format!(
-                    "{value} is dangerous: a message that is late could bring back what was deleted, or take blocks from an \
-                     object. Give at least {least}; less only to try out on one machine (`rpc_bind_addr` on 127.0.0.1)"
+                    "{value} is dangerous: a delayed message could restore deleted data, or delete the blocks of a live \
+                     object. Use at least {least}; lower values are allowed only for tests on one machine (`rpc_bind_addr` on 127.0.0.1)"
                 );
                 check.fail(&format!("workers.{name}"), text);
             }

@@ -32,7 +32,7 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
         Ok(stream) => Some(Box::new(stream)),
         Err(error) => {
             if error.kind() != io::ErrorKind::ConnectionRefused {
-                tracing::debug!(name, %error, "no connection within this machine: taking the network");
+                tracing::debug!(name, %error, "cannot connect to the local Unix socket; using TCP");
             }
             None
         }
@@ -43,7 +43,7 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
 fn ours(stream: UnixStream) -> io::Result<UnixStream> {
     let (us, them) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
     if us != them {
-        let text = format!("user {them} is at the other end, not {us}");
+        let text = format!("the peer runs as user {them}, expected user {us}");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     SockRef::from(&stream).set_send_buffer_size(BUFFER)?;
@@ -68,7 +68,7 @@ impl Listener for Local {
         loop {
             match ours(self.socket.accept().await?.0) {
                 Ok(stream) => return Ok(Accepted::new(Box::new(stream), "this machine".into())),
-                Err(error) => tracing::debug!(%error, "turned away a connection within this machine"),
+                Err(error) => tracing::debug!(%error, "rejected a connection on the local Unix socket"),
             }
         }
     }

@@ -38,7 +38,7 @@ pub struct Env {
 
 /// Blocking work did not finish: the node is shutting down, or the work panicked.
 #[derive(Debug, thiserror::Error)]
-#[error("blocking work was dropped: the node is stopping or the work panicked")]
+#[error("a blocking task did not finish: the process is shutting down or the task panicked")]
 pub struct Dropped;
 
 impl Env {

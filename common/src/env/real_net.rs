@@ -26,7 +26,7 @@ fn tune(stream: &tokio::net::TcpStream) -> io::Result<()> {
 /// its round trips. Small requests that follow a pause would be spread out, so they don't get it.
 fn prefer_bbr(socket: &socket2::Socket) {
     if let Err(error) = socket.set_tcp_congestion(b"bbr") {
-        tracing::debug!(%error, "no BBR for bulk connections: the kernel lacks it or does not allow it");
+        tracing::debug!(%error, "cannot enable BBR congestion control for bulk connections: the kernel lacks it or does not allow it");
     }
 }
 
@@ -34,8 +34,8 @@ fn prefer_bbr(socket: &socket2::Socket) {
 pub fn advise_on_tcp(net: &dyn Net) {
     if net.restarts_after_idle() {
         tracing::info!(
-            "net.ipv4.tcp_slow_start_after_idle is 1: between distant sites, requests above some 10 kB take more round \
-             trips after a pause; deploy/sysctl/60-hayloft.conf sets it right"
+            "net.ipv4.tcp_slow_start_after_idle is 1: between distant sites, requests above about 10 kB need extra round \
+             trips after an idle period. Set it to 0, as deploy/sysctl/60-hayloft.conf does"
         );
     }
 }

@@ -17,13 +17,13 @@ pub struct Context(pub(super) BTreeMap<WriterId, u64>);
 /// Why a text is not a causality token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    #[error("the causality token is not base64url without padding: pass it on exactly as it was received")]
+    #[error("the causality token is not base64url without padding: send it exactly as it was received")]
     NotBase64,
-    #[error("the causality token has {0} bytes, which no token has: pass it on exactly as it was received")]
+    #[error("the causality token has an invalid length of {0} bytes: send it exactly as it was received")]
     Length(usize),
-    #[error("the causality token is damaged: its checksum does not match")]
+    #[error("the causality token is corrupt (checksum mismatch): send it exactly as it was received")]
     Checksum,
-    #[error("the causality token names what no server wrote (writers out of order, or a time out of range)")]
+    #[error("the causality token was not issued by a server (writers out of order, or a time out of range)")]
     Content,
 }
 

@@ -49,12 +49,12 @@ impl Format for Marker {
 /// Why a marker can't be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MarkerError {
-    #[error("the marker is damaged: pass it on exactly as it was received")]
+    #[error("the marker is corrupt: send it exactly as it was received")]
     Damaged,
-    #[error("the marker is of another partition key, or of a range that does not include this one")]
+    #[error("the marker belongs to another partition key, or to a range that does not include this one")]
     OtherRange,
     #[error(
-        "the marker is too old: deletions since then are forgotten; read the range anew, without a marker"
+        "the marker is too old: deletions since then may have been garbage collected; read the range again without a marker"
     )]
     Expired,
 }

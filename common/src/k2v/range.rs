@@ -12,9 +12,9 @@ pub struct KeyRange {
 /// `start` and `end` that make no range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
-    #[error("`end` must be above `start`")]
+    #[error("`end` must sort after `start`")]
     EndBelowStart,
-    #[error("in reverse, `end` must be below `start`")]
+    #[error("with `reverse`, `end` must sort before `start`")]
     EndAboveStart,
 }
 

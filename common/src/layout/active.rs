@@ -208,7 +208,7 @@ impl ActiveLayout {
         let after = Self { epoch: self.next_epoch(), queued, ..self.clone() }.following(self)?;
         if encode(&after).len() > MAX_ENCODED {
             return Err(InvalidLayout(
-                "the layouts that wait are too large together; let one come first".into(),
+                "the queued layouts exceed the size limit; wait for the current change to finish".into(),
             ));
         }
         Ok(after)
@@ -232,10 +232,8 @@ impl ActiveLayout {
             Phase::Introduced => self.synced(),
             Phase::Synced => self.finish(),
             Phase::Stable => {
-                let (first, rest) = self
-                    .queued
-                    .split_first()
-                    .ok_or_else(|| InvalidLayout("no layout waits to be introduced".into()))?;
+                let (first, rest) =
+                    self.queued.split_first().ok_or_else(|| InvalidLayout("no layout is queued".into()))?;
                 let set_since = self.sets_since(first);
                 Self {
                     epoch: self.next_epoch(),
@@ -317,7 +315,7 @@ impl ActiveLayout {
             return Ok(());
         }
         fail(format!(
-            "version {} ({:?}, {} waiting) cannot follow version {} ({:?}, {} waiting)",
+            "version {} ({:?}, {} queued) cannot follow version {} ({:?}, {} queued)",
             self.current.version,
             self.phase,
             self.queued.len(),
@@ -387,19 +385,19 @@ impl ActiveLayout {
     fn validate(&self) -> Result<(), InvalidLayout> {
         let fail = |why: &str| Err(InvalidLayout(why.into()));
         if (self.epoch == 0) != self.is_empty() {
-            return fail("epoch 0 stands for version 0, and for nothing else");
+            return fail("epoch 0 and version 0 must occur together");
         }
         let partitions = if self.is_empty() { 0 } else { self.current.partitions() };
         if self.set_since.len() != partitions || self.set_since.iter().any(|v| *v > self.current.version) {
-            return fail("it does not tell since when each partition is where it is");
+            return fail("the versions at which partitions last moved are missing or invalid");
         }
         if self.queued.len() > MAX_QUEUED {
-            return fail("too many layouts wait; let the change under way end first");
+            return fail("too many layouts are queued; wait for the current change to finish");
         }
         let mut before = &self.current;
         for next in &self.queued {
             if before.is_empty() || before.version.checked_add(1) != Some(next.version) {
-                return fail("the layouts that wait do not follow one another");
+                return fail("the queued layouts do not have consecutive versions");
             }
             if next.bits != before.bits {
                 return fail("the number of partitions changes");
@@ -407,10 +405,12 @@ impl ActiveLayout {
             before = next;
         }
         match (&self.old, self.phase) {
-            (None, Phase::Stable) if !self.skipped.is_empty() => fail("a stable layout waits for no node"),
+            (None, Phase::Stable) if !self.skipped.is_empty() => {
+                fail("a stable layout cannot have skipped nodes")
+            }
             (None, Phase::Stable) => Ok(()),
-            (Some(_), Phase::Stable) => fail("a stable layout has no old one"),
-            (None, _) => fail("a layout that is changing names no old one"),
+            (Some(_), Phase::Stable) => fail("a stable layout cannot have a previous layout"),
+            (None, _) => fail("a layout change lacks its previous layout"),
             (Some(old), _) if old.is_empty() => fail("version 0 holds no data to move"),
             (Some(old), _) if old.bits != self.current.bits => fail("the number of partitions changes"),
             (Some(old), _) if old.version.checked_add(1) != Some(self.current.version) => {

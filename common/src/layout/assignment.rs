@@ -123,7 +123,7 @@ impl Layout {
             return fail(format!("replication factor {copies}"));
         }
         if !self.nodes.iter().eq(self.roles.keys()) {
-            return fail("its nodes are not those with a role".into());
+            return fail("its node list does not match its roles".into());
         }
         if self.is_empty() {
             let bare = self.roles.is_empty() && self.assignment.is_empty() && self.partition_size == 0;
@@ -210,7 +210,7 @@ impl TryFrom<Wire> for Layout {
         let indexes: Vec<u16> = if is_wide(nodes.len()) {
             let (pairs, rest) = assignment.as_chunks::<2>();
             if !rest.is_empty() {
-                return Err(InvalidLayout("its assignment ends in half a number".into()));
+                return Err(InvalidLayout("its partition assignment is truncated".into()));
             }
             pairs.iter().map(|pair| u16::from_be_bytes(*pair)).collect()
         } else {

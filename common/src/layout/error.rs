@@ -15,29 +15,29 @@ pub enum LayoutError {
     )]
     ZoneRedundancyRange { asked: usize, replication_factor: usize },
     #[error(
-        "{found} storage node(s) with a role, but {needed} copies of everything are asked for: assign a \
+        "{found} storage node(s) with a role, but the replication factor is {needed}: assign a \
          role to at least {} more node(s)", needed - found
     )]
     TooFewNodes { found: usize, needed: usize },
-    #[error("{found} storage nodes are more than a layout can hold: at most 65536")]
+    #[error("{found} storage nodes exceed the limit of 65536 in a layout")]
     TooManyNodes { found: usize },
     #[error(
-        "{found} zone(s) with storage nodes, but the zone redundancy asks for copies in {needed}: add nodes \
+        "{found} zone(s) with storage nodes, but the zone redundancy requires copies in {needed}: add nodes \
          in {} more zone(s), or lower the zone redundancy (`layout config -r`)", needed - found
     )]
     TooFewZones { found: usize, needed: usize },
     #[error("node {node} has capacity 0: give it a capacity above zero, or remove its role")]
     ZeroCapacity { node: crate::id::NodeId },
-    #[error("node {node} has no zone: give it the name of its site (`layout assign -z`)")]
+    #[error("node {node} has no zone: set it to the name of its site (`layout assign -z`)")]
     NoZone { node: crate::id::NodeId },
     #[error(
         "the capacities are too small to store {copies} copies of {partitions} partitions under the zone \
-         redundancy: raise them (a node's capacity is in bytes; were units forgotten?)"
+         redundancy: raise them (a node's capacity is in bytes; is the unit missing?)"
     )]
     CapacityTooSmall { partitions: usize, copies: usize },
-    #[error("layout version {version} cannot be followed by another")]
+    #[error("layout version {version} is the highest possible version")]
     VersionExhausted { version: u64 },
-    #[error("the computed layout breaks its own rules ({0}): a bug; please report it with the roles")]
+    #[error("the computed layout is invalid ({0}). This is a bug; please report it with the node roles")]
     Internal(#[from] InvalidLayout),
 }
 
@@ -49,7 +49,7 @@ pub struct InvalidLayout(pub(super) String);
 /// Why the layout cannot say where something is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
-    #[error("no layout applied: give the storage nodes their roles (`layout assign`), then `layout apply`")]
+    #[error("no layout applied: assign roles to the storage nodes (`layout assign`), then `layout apply`")]
     NoLayout,
     #[error("partition {partition} does not exist: the layout has {partitions}")]
     NoSuchPartition { partition: u16, partitions: usize },

@@ -230,7 +230,10 @@ fn bound(statistics: &Statistics, problem: &Problem) -> Option<String> {
     if full.len() == problem.zones.len() {
         return None;
     }
-    Some(format!("Bounded by zone(s) {}: more capacity there makes the cluster larger.", full.join(", ")))
+    Some(format!(
+        "Limited by zone(s) {}: add capacity there to increase the usable capacity.",
+        full.join(", ")
+    ))
 }
 
 fn node_line(

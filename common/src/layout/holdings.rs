@@ -60,7 +60,7 @@ impl PartitionState {
 pub enum NotSynced {
     #[error("version {asked} is not the current one, which is {current}")]
     Version { asked: u64, current: u64 },
-    #[error("{partitions} partitions have rows that are still to be dropped or to be filled again")]
+    #[error("{partitions} partitions still have rows to drop or to resync")]
     Incomplete { partitions: usize },
 }
 

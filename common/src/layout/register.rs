@@ -73,14 +73,16 @@ pub enum AcceptReply {
 pub enum LearnError {
     #[error(
         "two different layouts were committed for epoch {epoch} (ours {ours}, theirs {theirs}): two clusters \
-         were set up separately with one rpc_secret; give one of them a secret of its own, or wipe its nodes"
+         were set up separately with one rpc_secret; give one of them a different secret, or wipe its nodes"
     )]
     Conflict { epoch: u64, ours: crate::hash::Hash, theirs: crate::hash::Hash },
     #[error(
         "epoch {theirs} comes with layout version {version}, below ours ({ours_version} at epoch {ours})"
     )]
     Regress { ours: u64, ours_version: u64, theirs: u64, version: u64 },
-    #[error("it splits the data in 2^{theirs} partitions, this cluster in 2^{ours}: not the same cluster")]
+    #[error(
+        "the layout has 2^{theirs} partitions and this cluster has 2^{ours}: it belongs to another cluster"
+    )]
     Partitions { ours: u8, theirs: u8 },
 }
 

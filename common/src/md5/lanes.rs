@@ -24,7 +24,7 @@ static QUICKEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
         let (took, states) = trial(way);
         if states != expected {
             tracing::error!(
-                "vector instructions of this processor give a wrong MD5, and are not used for it"
+                "the SIMD implementation of MD5 failed its self-test on this processor and is disabled"
             );
         }
         (took < plain && states == expected).then_some((took, way))

@@ -74,7 +74,7 @@ impl Condition {
         key: &str,
         values: Vec<String>,
     ) -> Result<Self, PolicyError> {
-        let unknown = || PolicyError::new(at, format!("there is no operator `{operator}`"));
+        let unknown = || PolicyError::new(at, format!("unknown operator `{operator}`"));
         let (of, name) = match operator.split_once(':') {
             None => (None, operator),
             Some(("ForAnyValue", name)) => (Some(Of::Any), name),
@@ -83,10 +83,10 @@ impl Condition {
         };
         let (name, if_exists) = name.strip_suffix("IfExists").map_or((name, false), |name| (name, true));
         let place = format!("{at}.{operator}.{key}");
-        let fact = Fact::find(key)
-            .ok_or_else(|| PolicyError::new(&place, "requests here have no such key to compare"))?;
+        let fact =
+            Fact::find(key).ok_or_else(|| PolicyError::new(&place, "this condition key is not supported"))?;
         if values.is_empty() {
-            return Err(PolicyError::new(&place, "there is no value to compare with"));
+            return Err(PolicyError::new(&place, "at least one value is required"));
         }
         let (test, negated) = test(name, &values)
             .ok_or_else(unknown)?
@@ -170,7 +170,7 @@ fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, S
         let wanted = values.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         Ok(Test::Text { wanted, any_case })
     };
-    let address = || all(values, "an address or a range of them", Network::parse).map(Test::Address);
+    let address = || all(values, "an IP address or CIDR range", Network::parse).map(Test::Address);
     let bools = || all(values, "`true` or `false`", |value| value.to_ascii_lowercase().parse().ok());
     let number = |relation| {
         let read = |value: &str| value.parse::<f64>().ok().filter(|number| number.is_finite());
@@ -318,17 +318,17 @@ mod tests {
         let error = |operator, key, value: &str| {
             Condition::parse("C", operator, key, vec![value.to_owned()]).unwrap_err().to_string()
         };
-        assert_eq!(error("StringSame", "s3:prefix", "a"), "C: there is no operator `StringSame`");
-        assert_eq!(error("NullIfExists", "s3:prefix", "true"), "C: there is no operator `NullIfExists`");
+        assert_eq!(error("StringSame", "s3:prefix", "a"), "C: unknown operator `StringSame`");
+        assert_eq!(error("NullIfExists", "s3:prefix", "true"), "C: unknown operator `NullIfExists`");
         assert_eq!(
             error("IpAddress", "aws:SourceIp", "10.0.0.0/33"),
-            "C.IpAddress.aws:SourceIp: `10.0.0.0/33` is not an address or a range of them"
+            "C.IpAddress.aws:SourceIp: `10.0.0.0/33` is not an IP address or CIDR range"
         );
         assert_eq!(
             error("StringLike", "aws:SourceVpc", "vpc-1"),
-            "C.StringLike.aws:SourceVpc: requests here have no such key to compare"
+            "C.StringLike.aws:SourceVpc: this condition key is not supported"
         );
         assert!(error("DateLessThan", "aws:CurrentTime", "soon").ends_with("`soon` is not a date"));
-        assert!(error("StringLike", "s3:prefix", "${a}").ends_with("there is no variable `a`"));
+        assert!(error("StringLike", "s3:prefix", "${a}").ends_with("unknown variable `a`"));
     }
 }

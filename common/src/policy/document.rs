@@ -72,7 +72,7 @@ impl Policy {
         }
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let json =
-            serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("no valid JSON: {e}")))?;
+            serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("invalid JSON: {e}")))?;
         let mut fields = Fields::of(json, top)?;
         if let Some(id) = fields.take("Id") {
             one_text(id, "Id")?;
@@ -84,11 +84,11 @@ impl Policy {
             Some(version) => {
                 return Err(PolicyError::new(
                     "Version",
-                    format!("`{version}` is not known; write `{VERSION}`"),
+                    format!("`{version}` is not supported; use `{VERSION}`"),
                 ));
             }
             None if !contains(text, b"${") => {}
-            None => return Err(PolicyError::new("Version", format!("is missing; write `{VERSION}`"))),
+            None => return Err(PolicyError::new("Version", format!("is missing; use `{VERSION}`"))),
         }
         let statements = match fields.take("Statement") {
             None => return Err(PolicyError::new("Statement", "is missing")),
@@ -234,13 +234,16 @@ impl Principals {
             return Ok(Self::Everybody);
         }
         let Json::Map(kinds) = json else {
-            return Err(PolicyError::new(at, "write `\"*\"` or `{\"AWS\": [\"ID of an access key\", …]}`"));
+            return Err(PolicyError::new(at, "must be `\"*\"` or `{\"AWS\": [\"ID of an access key\", …]}`"));
         };
         let mut keys = Vec::new();
         for (kind, names) in kinds {
             let at = format!("{at}.{kind}");
             if kind != "AWS" && kind != "CanonicalUser" {
-                return Err(PolicyError::new(&at, "there are only access keys here, under `AWS`"));
+                return Err(PolicyError::new(
+                    &at,
+                    "only access keys are supported as principals, under `AWS`",
+                ));
             }
             for name in texts(names, &at)? {
                 if name == "*" {
@@ -248,13 +251,17 @@ impl Principals {
                 }
                 keys.push(key_of(&name).ok_or_else(|| {
                     let what =
-                        "is no access key: write its id, or `arn:aws:iam::000000000000:user/` and its id";
+                        "is not an access key: use the key's ID, or `arn:aws:iam::000000000000:user/` followed by the ID";
                     PolicyError::new(&at, format!("`{name}` {what}"))
                 })?);
                 *names_account |= keys.last().is_some_and(|key| key == ACCOUNT);
             }
         }
-        if keys.is_empty() { Err(PolicyError::new(at, "it names nobody")) } else { Ok(Self::Keys(keys)) }
+        if keys.is_empty() {
+            Err(PolicyError::new(at, "at least one principal is required"))
+        } else {
+            Ok(Self::Keys(keys))
+        }
     }
 }
 
@@ -291,7 +298,9 @@ impl Listed {
             (Some(json), None) => (json, false),
             (None, Some(json)) => (json, true),
             (None, None) => return Err(PolicyError::new(&at, "is missing")),
-            (Some(_), Some(_)) => return Err(PolicyError::new(&at, format!("stands beside `Not{name}`"))),
+            (Some(_), Some(_)) => {
+                return Err(PolicyError::new(&at, format!("cannot be combined with `Not{name}`")));
+            }
         };
         let patterns = texts(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
         if patterns.is_empty() { Err(PolicyError::new(&at, "is empty")) } else { Ok(Self { patterns, but }) }
@@ -320,12 +329,20 @@ impl Statement {
                 match Principals::parse(json, &at, &mut names_account)? {
                     Principals::Keys(keys) if effect == Effect::Deny => Principals::NotKeys(keys),
                     Principals::Keys(_) => {
-                        return Err(PolicyError::new(&at, "with `Allow` it would let in everybody else"));
+                        return Err(PolicyError::new(
+                            &at,
+                            "cannot be used with `Allow`, because it would grant access to everyone else",
+                        ));
                     }
-                    _ => return Err(PolicyError::new(&at, "nobody is left")),
+                    _ => return Err(PolicyError::new(&at, "excludes every principal")),
                 }
             }
-            _ => return Err(PolicyError::new(&format!("{at}.Principal"), "must be there, once")),
+            _ => {
+                return Err(PolicyError::new(
+                    &format!("{at}.Principal"),
+                    "exactly one of `Principal` and `NotPrincipal` is required",
+                ));
+            }
         };
         let actions = Listed::take(&mut fields, "Action", |text, at| {
             let pattern = Pattern::plain(text);
@@ -361,7 +378,7 @@ impl Statement {
     fn check_levels(&self, at: &str, bucket: &str) -> Result<(), PolicyError> {
         for action in &self.actions.patterns {
             if !actions::levels(action).into_iter().any(|level| self.accepts_level(level, bucket)) {
-                let what = "an action is about objects (`bucket/*`) and all resources about buckets, or the other way round";
+                let what = "an action applies to none of the resources: object actions need `bucket/*`, and bucket actions need `bucket`";
                 return Err(PolicyError::new(&format!("{at}.Resource"), what));
             }
         }
@@ -380,7 +397,7 @@ fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, Polic
         return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(wrong);
     };
     let Some(name) = text.strip_prefix(ARN) else {
-        return Err(wrong(format!("is no resource of S3: write `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
+        return Err(wrong(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
     let pattern = Pattern::parse(name, true).map_err(wrong)?;
     if pattern.reaches_into(bucket) || pattern.matches_any_case(bucket) {
@@ -405,7 +422,7 @@ fn conditions(json: Json, at: &str) -> Result<Vec<Condition>, PolicyError> {
 fn map(json: Json, at: &str) -> Result<Vec<(String, Json)>, PolicyError> {
     match json {
         Json::Map(map) => Ok(map),
-        _ => Err(PolicyError::new(at, "must be an object, in braces")),
+        _ => Err(PolicyError::new(at, "must be a JSON object")),
     }
 }
 
@@ -420,7 +437,7 @@ fn texts(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
 fn one_text(json: Json, at: &str) -> Result<String, PolicyError> {
     match json {
         Json::Text(text) | Json::Plain(text) => Ok(text),
-        _ => Err(PolicyError::new(at, "must be a text")),
+        _ => Err(PolicyError::new(at, "must be a string")),
     }
 }
 
@@ -444,7 +461,9 @@ impl Fields {
     fn is_all(&self) -> Result<(), PolicyError> {
         match self.left.first() {
             None => Ok(()),
-            Some((name, _)) => Err(PolicyError::new(&self.at, format!("`{name}` is not known"))),
+            Some((name, _)) => {
+                Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
+            }
         }
     }
 }

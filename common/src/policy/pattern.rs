@@ -169,12 +169,13 @@ fn variable(inside: &str) -> Result<Piece, String> {
     let (name, instead) = match inside.split_once(',') {
         Some((name, instead)) => {
             let text = instead.trim().strip_prefix('\'').and_then(|text| text.strip_suffix('\''));
-            let text = text.ok_or_else(|| format!("what stands for `{name}` must be in single quotes"))?;
+            let text =
+                text.ok_or_else(|| format!("the default value of `{name}` must be in single quotes"))?;
             (name, Some(text.to_owned()))
         }
         None => (inside, None),
     };
-    let fact = Fact::find(name.trim()).ok_or_else(|| format!("there is no variable `{name}`"))?;
+    let fact = Fact::find(name.trim()).ok_or_else(|| format!("unknown variable `{name}`"))?;
     Ok(Piece::Variable(fact, instead))
 }
 
@@ -275,8 +276,8 @@ mod tests {
         );
         for (text, error) in [
             ("${aws:username", "`${aws:username` has no closing bracket"),
-            ("${aws:nobody}", "there is no variable `aws:nobody`"),
-            ("${aws:userid, b}", "what stands for `aws:userid` must be in single quotes"),
+            ("${aws:nobody}", "unknown variable `aws:nobody`"),
+            ("${aws:userid, b}", "the default value of `aws:userid` must be in single quotes"),
         ] {
             assert_eq!(parse(text), Err(error.to_owned()));
         }

@@ -109,32 +109,32 @@ fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
     let good = r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*""#;
     let in_statement = [
         (r#""Effect": "allow""#, "Statement[0].Effect: must be `Allow` or `Deny`"),
-        (r#""Principal": "anna""#, "Statement[0].Principal: write `\"*\"` or"),
+        (r#""Principal": "anna""#, "Statement[0].Principal: must be `\"*\"` or"),
         (
             r#""Principal": {"Service": "a"}"#,
-            "Statement[0].Principal.Service: there are only access keys here",
+            "Statement[0].Principal.Service: only access keys are supported",
         ),
         (
             r#""Principal": {"AWS": "123456789012"}"#,
-            "Statement[0].Principal.AWS: `123456789012` is no access key",
+            "Statement[0].Principal.AWS: `123456789012` is not an access key",
         ),
         (
             r#""Principal": {"AWS": "arn:aws:iam::1:root"}"#,
             "Statement[0].Principal.AWS: `arn:aws:iam::1:root` is no",
         ),
-        (r#""Principal": {"AWS": []}"#, "Statement[0].Principal: it names nobody"),
+        (r#""Principal": {"AWS": []}"#, "Statement[0].Principal: at least one principal is required"),
         (r#""Action": "s3:GetObjekt""#, "Statement[0].Action: S3 has no action `s3:GetObjekt`"),
         (r#""Action": "s3:ListBucket""#, "Statement[0].Resource: an action is about objects"),
         (r#""Resource": "arn:aws:s3:::photos""#, "Statement[0].Resource: an action is about objects"),
         (r#""Resource": "arn:aws:s3:::videos/*""#, "is not in the bucket `photos`"),
-        (r#""Resource": "photos/*""#, "is no resource of S3"),
+        (r#""Resource": "photos/*""#, "is not an S3 resource"),
         (
             r#""Condition": {"Bool": {"aws:MultiFactorAuthPresent": "true"}}"#,
             "Condition.Bool.aws:MultiFactorAuthPresent",
         ),
         (r#""Condition": []"#, "Statement[0].Condition: must be an object"),
-        (r#""NotAction": "s3:GetObject""#, "Statement[0].Action: stands beside `NotAction`"),
-        (r#""Until": "tomorrow""#, "Statement[0]: `Until` is not known"),
+        (r#""NotAction": "s3:GetObject""#, "Statement[0].Action: cannot be combined with `NotAction`"),
+        (r#""Until": "tomorrow""#, "Statement[0]: `Until` is not a supported element"),
     ];
     for (part, error) in in_statement {
         let name = part.split(':').next().unwrap();
@@ -148,11 +148,11 @@ fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
             format!(r#"{{"Version": "2012-10-17", "Statement": [{{{good}, {good}}}]}}"#),
             "`Effect` is given twice",
         ),
-        (format!(r#"{{"Version": "2012", "Statement": [{{{good}}}]}}"#), "Version: `2012` is not known"),
+        (format!(r#"{{"Version": "2012", "Statement": [{{{good}}}]}}"#), "Version: `2012` is not supported"),
         (r#"{"Version": "2012-10-17", "Statement": []}"#.to_owned(), "Statement: is empty"),
         (r#"{"Version": "2012-10-17"}"#.to_owned(), "Statement: is missing"),
         ("[]".to_owned(), "the policy: must be an object"),
-        ("{".to_owned(), "the policy: no valid JSON"),
+        ("{".to_owned(), "the policy: invalid JSON"),
         (" ".repeat(MAX_POLICY + 1), "longer than 20480 bytes"),
     ] {
         let found = Policy::parse(text.as_bytes(), "photos").unwrap_err().to_string();

@@ -33,11 +33,11 @@ static TRACES: AtomicBool = AtomicBool::new(false);
 /// Why telemetry could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    #[error("`{filter}` (RUST_LOG, or `log.level`) is not a log filter: {reason}")]
+    #[error("`{filter}` (RUST_LOG, or `log.level`) is not a valid log filter: {reason}")]
     Filter { filter: String, reason: String },
     #[error("cannot export traces to {endpoint}: {source}")]
     Exporter { endpoint: String, source: ExporterBuildError },
-    #[error("the log level can't change any more: {0}")]
+    #[error("cannot change the log level: {0}")]
     Ended(#[from] reload::Error),
     #[error("logging was already set up in this process: {0}")]
     Twice(#[from] SetGlobalDefaultError),
@@ -76,8 +76,8 @@ impl Telemetry {
         // Blocks until the exporter's task, which runs on this runtime, is done.
         match env.run_blocking(move || provider.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the last traces were not sent"),
-            Err(error) => tracing::warn!(%error, "the last traces were not sent"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot export the remaining traces at shutdown"),
+            Err(error) => tracing::warn!(%error, "cannot export the remaining traces at shutdown"),
         }
     }
 }

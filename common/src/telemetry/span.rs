@@ -44,6 +44,6 @@ pub fn set_parent(span: &Span, traceparent: &str) {
     let parent = Parent(Some(traceparent.to_owned()));
     let context = opentelemetry::global::get_text_map_propagator(|propagator| propagator.extract(&parent));
     if let Err(error) = span.set_parent(context) {
-        tracing::trace!(?error, "the peer's trace is not followed");
+        tracing::trace!(?error, "cannot continue the peer's trace");
     }
 }

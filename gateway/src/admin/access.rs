@@ -3,7 +3,7 @@
 use super::{Admin, AdminError, Call};
 use crate::authorize::effective;
 use crate::control::known::Settings;
-use crate::domain::{Bucket, BucketAccess, DomainError, Keeps};
+use crate::domain::{Bucket, CallerAccess, DomainError, Keeps};
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Lifecycle, ObjectLock, Versioning};
@@ -39,9 +39,9 @@ fn rights_of(key: &KeyRow, bucket: BucketId) -> Permissions {
 }
 
 /// A bucket as a caller without rights finds it.
-fn bucket_access(row: &BucketRow, settings: &Settings) -> Result<BucketAccess, DomainError> {
+fn caller_access(row: &BucketRow, settings: &Settings) -> Result<CallerAccess, DomainError> {
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row: row.clone() });
-    Ok(BucketAccess { bucket, given: Permissions::default(), rules: settings.rules()? })
+    Ok(CallerAccess { bucket, given: Permissions::default(), rules: settings.rules()? })
 }
 
 /// Whether a caller has a name by which to address the bucket.
@@ -50,13 +50,13 @@ fn has_name(row: &BucketRow, key: Option<&Arc<KeyRow>>) -> bool {
     !row.names().is_empty() || key.is_some_and(is_local)
 }
 
-fn access_of(bucket: &BucketAccess, key: Option<&Arc<KeyRow>>) -> EffectiveAccess {
+fn access_of(bucket: &CallerAccess, key: Option<&Arc<KeyRow>>) -> EffectiveAccess {
     let row = &bucket.bucket.row;
     if !has_name(row, key) {
         return no_access("none (the bucket has no name for this caller)");
     }
     let given = key.map(|key| rights_of(key, row.id)).unwrap_or_default();
-    let grants = effective::grants(&BucketAccess { given, ..bucket.clone() }, key);
+    let grants = effective::grants(&CallerAccess { given, ..bucket.clone() }, key);
     EffectiveAccess { summary: summary(&grants), grants }
 }
 
@@ -116,13 +116,13 @@ pub(super) fn properties(row: &BucketRow, settings: &Settings) -> BucketProperti
 }
 
 fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketProperties, DomainError> {
-    let bucket = bucket_access(row, settings)?;
+    let bucket = caller_access(row, settings)?;
     let versioning = match (settings.keeps()?, settings.get::<Versioning>()?) {
         (Keeps::Versions, _) => FeatureState::Enabled,
         (_, Some(_)) => FeatureState::Suspended,
         (_, None) => FeatureState::Off,
     };
-    let owner = BucketAccess { given: Permissions::ALL, ..bucket.clone() };
+    let owner = CallerAccess { given: Permissions::ALL, ..bucket.clone() };
     let protection = match (effective::could_delete_versions(&owner, &unnamed_key()), versioning) {
         (false, FeatureState::Enabled) => FeatureState::Enabled,
         (false, FeatureState::Suspended) => FeatureState::Suspended,
@@ -177,7 +177,7 @@ impl Admin {
         if properties.error.is_some() {
             return Ok(BucketAccess { properties, ..BucketAccess::default() });
         }
-        let bucket = bucket_access(&row, &settings)?;
+        let bucket = caller_access(&row, &settings)?;
         let other_keys = access_of(&bucket, Some(&unnamed_key()));
         let mut keys = Vec::new();
         for key in all_keys.into_iter().map(Arc::new) {
@@ -200,7 +200,7 @@ impl Admin {
         for row in self.gateway.control.list_buckets().await? {
             tokio::task::yield_now().await;
             let settings = all.take(row.id);
-            let access = match bucket_access(&row, &settings) {
+            let access = match caller_access(&row, &settings) {
                 Ok(bucket) => access_of(&bucket, Some(&key)),
                 // Authorization fails in the same way.
                 Err(_) => no_access("none (the bucket's settings cannot be read)"),

@@ -17,7 +17,7 @@ const MAX_TRAILERS: usize = 8;
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 /// The trailer that signs the others.
 const TRAILER_SIGNATURE: &str = "x-amz-trailer-signature";
-const NO_TRAILER_SIGNATURE: &str = "x-amz-trailer-signature did not come";
+const NO_TRAILER_SIGNATURE: &str = "x-amz-trailer-signature is missing";
 
 /// Why a chunked body is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -175,7 +175,7 @@ impl ChunkDecoder {
         if line.last() == Some(&b'\r') {
             line.pop();
         }
-        String::from_utf8(line).map(Some).map_err(|_| ChunkError::Malformed("a line is not text"))
+        String::from_utf8(line).map(Some).map_err(|_| ChunkError::Malformed("a line is not valid UTF-8"))
     }
 
     fn on_line(&mut self, line: &str) -> Result<(), ChunkError> {
@@ -186,7 +186,7 @@ impl ChunkDecoder {
                 self.state = State::Head;
                 Ok(())
             }
-            State::DataEnd => Err(ChunkError::Malformed("a chunk is longer than its head says")),
+            State::DataEnd => Err(ChunkError::Malformed("a chunk is longer than its declared size")),
             State::LastLine if line.is_empty() => {
                 self.state = State::Done;
                 Ok(())
@@ -203,7 +203,7 @@ impl ChunkDecoder {
                 if self.awaits_signature() { Err(ChunkError::Trailer(NO_TRAILER_SIGNATURE)) } else { Ok(()) }
             }
             State::LastLine | State::Done | State::Data(_) => {
-                Err(ChunkError::Malformed("there is data behind the last chunk"))
+                Err(ChunkError::Malformed("there is data after the last chunk"))
             }
         }
     }
@@ -221,10 +221,10 @@ impl ChunkDecoder {
                     .trim()
                     .strip_prefix("chunk-signature=")
                     .and_then(sigv4::parse_signature)
-                    .ok_or(ChunkError::Malformed("a chunk's head has no well-formed chunk-signature"))?;
+                    .ok_or(ChunkError::Malformed("a chunk header has no well-formed chunk-signature"))?;
             }
             (Some(_), None) => return Err(ChunkError::Malformed("a chunk has no signature")),
-            (None, Some(_)) => return Err(ChunkError::Malformed("a chunk's head has an unknown extension")),
+            (None, Some(_)) => return Err(ChunkError::Malformed("a chunk header has an unknown extension")),
             (None, None) => {}
         }
         self.left = self.left.checked_sub(size).ok_or(ChunkError::TooLong)?;
@@ -260,7 +260,7 @@ impl ChunkDecoder {
         let announced = self.announced.as_ref().is_some_and(|a| a.contains(&name));
         if !announced || self.trailers.len() >= MAX_TRAILERS || self.trailers.iter().any(|(n, _)| *n == name)
         {
-            return Err(ChunkError::Trailer("a trailer was not announced in x-amz-trailer, or came twice"));
+            return Err(ChunkError::Trailer("a trailer is not declared in x-amz-trailer, or is repeated"));
         }
         self.trailers.push((name, value));
         Ok(())
@@ -273,7 +273,7 @@ impl ChunkDecoder {
     fn end_trailers(&mut self) -> Result<(), ChunkError> {
         let missing = self.announced.iter().flatten().any(|a| !self.trailers.iter().any(|(n, _)| n == a));
         if missing {
-            return Err(ChunkError::Trailer("a trailer that x-amz-trailer announced did not come"));
+            return Err(ChunkError::Trailer("a trailer declared in x-amz-trailer is missing"));
         }
         if let Some(signer) = &mut self.signer {
             let signature =

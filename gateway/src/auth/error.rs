@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AuthError {
     /// No signature at all.
-    #[error("Access Denied: nobody signed the request. Sign it, or use a presigned URL.")]
+    #[error("Access Denied: the request is not signed. Sign it, or use a presigned URL.")]
     Anonymous,
     /// More than one kind of authentication.
     #[error(

@@ -78,7 +78,7 @@ impl<'a> Signed<'a> {
             .ok_or_else(|| malformed("The field `x-amz-signature` is not 64 hexadecimal digits."))?;
         let day = date::parse_amz(get("x-amz-date")?).map(|secs| date::amz(secs)[..8].to_owned());
         if credential.service != "s3" || day.as_deref() != Some(credential.date.as_str()) {
-            return Err(malformed("The fields `x-amz-credential` and `x-amz-date` don't fit together."));
+            return Err(malformed("The date in `x-amz-credential` does not match `x-amz-date`."));
         }
         Ok(Some(Self {
             access_key: credential.access_key.clone(),
@@ -129,10 +129,11 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
     let text = BASE64.decode(field(fields, "policy").unwrap_or_default());
     let text = text.map_err(|_| malformed("it is not base64"))?;
     let policy: Value = serde_json::from_slice(&text)
-        .map_err(|error| FormError::Malformed(format!("no valid JSON: {error}")))?;
+        .map_err(|error| FormError::Malformed(format!("invalid JSON: {error}")))?;
     let expiration = policy["expiration"].as_str().filter(|text| !text.contains(' '));
     let expiration = expiration.and_then(|text| text.parse::<Timestamp>().ok());
-    let expiration = expiration.ok_or_else(|| malformed("its expiration is missing or no date"))?;
+    let expiration =
+        expiration.ok_or_else(|| malformed("its expiration is missing or is not a valid date"))?;
     if expiration.as_millisecond() < i64::try_from(now_ms).unwrap_or(i64::MAX) {
         return Err(FormError::Expired);
     }
@@ -152,20 +153,21 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
                     let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
                     let ends = number(from).zip(number(to));
                     let (from, to) =
-                        ends.ok_or_else(|| malformed("a content-length-range has no two numbers"))?;
+                        ends.ok_or_else(|| malformed("content-length-range requires two numbers"))?;
                     size = from.max(*size.start())..=to.min(*size.end());
                     continue;
                 }
                 [Value::String(kind), Value::String(name), wanted] => {
-                    let name =
-                        name.strip_prefix('$').ok_or_else(|| malformed("a condition's field has no `$`"))?;
+                    let name = name
+                        .strip_prefix('$')
+                        .ok_or_else(|| malformed("a condition's field name must start with `$`"))?;
                     (kind.to_ascii_lowercase(), name.to_ascii_lowercase(), wanted)
                 }
-                _ => return Err(malformed("a condition has not three parts")),
+                _ => return Err(malformed("a condition must have three elements")),
             },
             _ => return Err(malformed("a condition is neither an object with one field nor a list")),
         };
-        let wanted = wanted.as_str().ok_or_else(|| malformed("a condition's value is no text"))?;
+        let wanted = wanted.as_str().ok_or_else(|| malformed("a condition's value must be a string"))?;
         let found = value_of(&name).unwrap_or_default();
         let holds = match kind.as_str() {
             "eq" => found == wanted,
@@ -174,7 +176,7 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
                 found.split(',').all(|one| one.trim().starts_with(wanted))
             }
             "starts-with" => found.starts_with(wanted),
-            _ => return Err(FormError::Malformed(format!("there is no condition `{kind}`"))),
+            _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
         };
         if !holds {
             return Err(FormError::Failed(condition.to_string()));

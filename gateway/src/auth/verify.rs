@@ -298,12 +298,12 @@ fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
 fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
     let malformed = |text: &str| AuthError::MalformedHeader(text.to_owned());
     let header = unique(request.headers, AUTHORIZATION.as_str())
-        .ok_or_else(|| malformed("it is given more than once, or is not text."))?;
+        .ok_or_else(|| malformed("it is repeated or contains invalid characters."))?;
     let parsed = Authorization::parse(header)?;
     check_scope(config, &parsed.credential, false)?;
     let date_secs = request_date(request.headers).ok_or(AuthError::MissingDate)?;
     if date::amz(date_secs)[..8] != parsed.credential.date {
-        return Err(malformed("the date in the Credential is not the day of the request."));
+        return Err(malformed("the date in the Credential does not match the date of the request."));
     }
     check_skew(config, now_secs, date_secs)?;
     let payload_hash =
@@ -323,7 +323,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
     check_scope(config, &parsed.credential, true)?;
     if date::amz(parsed.date_secs)[..8] != parsed.credential.date {
         return Err(AuthError::MalformedQuery(
-            "Error parsing the X-Amz-Credential parameter; its date is not the day of X-Amz-Date.".to_owned(),
+            "Error parsing the X-Amz-Credential parameter; its date does not match X-Amz-Date.".to_owned(),
         ));
     }
     parsed.check_time(now_secs, config.max_skew_secs)?;

@@ -3,11 +3,11 @@
 use super::request::{AccessRequest, Action, Values};
 use crate::access::{Answer, Basis};
 use crate::auth::session::Narrowed;
-use crate::domain::BucketAccess;
+use crate::domain::CallerAccess;
 use hayloft_common::policy::{Evaluation, Fact, PolicyQuery, Verdict};
 
 /// Decides all actions of a request. The error is the first action that is denied.
-pub(super) fn all_actions(access: &BucketAccess, values: Values<'_>) -> Result<Answer, Action> {
+pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<Answer, Action> {
     let request = values.request;
     let decide = |values: Values<'_>| {
         let evaluation = Evaluation::new(&values, request.max_steps);
@@ -31,7 +31,7 @@ pub(super) fn all_actions(access: &BucketAccess, values: Values<'_>) -> Result<A
 
 /// Whether one more action would be allowed, on an object or on the bucket.
 pub(super) fn allows(
-    access: &BucketAccess,
+    access: &CallerAccess,
     values: Values<'_>,
     action: Action,
     object: Option<&str>,
@@ -41,7 +41,7 @@ pub(super) fn allows(
 }
 
 /// Whether anything could allow the action, whatever the object and the condition values are.
-pub(super) fn could_allow(access: &BucketAccess, request: &AccessRequest, action: Action) -> bool {
+pub(super) fn could_allow(access: &CallerAccess, request: &AccessRequest, action: Action) -> bool {
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
     request.requester.is_operator()
         || (session(request).is_none_or(|policy| policy.could_allow(&query))
@@ -53,7 +53,7 @@ pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy
 }
 
 pub(super) fn action_within(
-    access: &BucketAccess,
+    access: &CallerAccess,
     request: &AccessRequest,
     action: Action,
     object: Option<&str>,
@@ -89,7 +89,7 @@ pub(super) fn action_within(
 
 /// The bucket's global aliases, and those that are local to the caller's key.
 pub(super) fn names<'a>(
-    access: &'a BucketAccess,
+    access: &'a CallerAccess,
     request: &'a AccessRequest,
 ) -> impl Iterator<Item = &'a String> {
     let row = &access.bucket.row;

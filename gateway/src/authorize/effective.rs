@@ -6,7 +6,7 @@
 use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
 use crate::access::{Answer, Basis};
-use crate::domain::{BucketAccess, Right};
+use crate::domain::{CallerAccess, Right};
 use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
 use hayloft_common::schema::KeyRow;
 use hayloft_proto::admin::{AccessGrant, AccessSource};
@@ -40,7 +40,7 @@ const OPERATIONS: [&[(&str, Action)]; 4] = [
 ];
 
 /// What a key, or an anonymous caller, could do in a bucket. The ACLs of single objects are not considered.
-pub fn grants(access: &BucketAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
+pub fn grants(access: &CallerAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
     let mut all = Vec::new();
     for group in OPERATIONS {
         let mut each = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
@@ -53,12 +53,12 @@ pub fn grants(access: &BucketAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGra
 }
 
 /// Whether a key could delete any version permanently.
-pub fn could_delete_versions(access: &BucketAccess, key: &Arc<KeyRow>) -> bool {
+pub fn could_delete_versions(access: &CallerAccess, key: &Arc<KeyRow>) -> bool {
     !Probe::new(access, Some(key), DELETE_VERSION).grants("").is_empty()
 }
 
 /// Whether an object's own ACL could let anonymous callers read it.
-pub fn object_acls_can_publish(access: &BucketAccess) -> bool {
+pub fn object_acls_can_publish(access: &CallerAccess) -> bool {
     let probe = Probe::new(access, None, GET);
     let region = Region::everything(GET.name);
     let facts = probe.facts(region.sample.as_deref(), false);
@@ -86,12 +86,12 @@ fn rank(outcome: Option<&Outcome>) -> Option<(bool, bool)> {
 
 /// One caller and one action.
 struct Probe<'a> {
-    access: &'a BucketAccess,
+    access: &'a CallerAccess,
     request: AccessRequest,
 }
 
 impl<'a> Probe<'a> {
-    fn new(access: &'a BucketAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
+    fn new(access: &'a CallerAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
         let request = AccessRequest::new(Requester::imagined(key.cloned()), &access.bucket.name, action);
         Self { access, request }
     }

@@ -14,7 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::access::{Answer, acl_of};
-use crate::domain::{Bucket, BucketAccess, DomainError, Gateway, Right, TAGS, VersionName};
+use crate::domain::{Bucket, CallerAccess, DomainError, Gateway, Right, TAGS, VersionName};
 use crate::http::query::Query;
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{Evaluation, Fact, Policy, PolicyQuery, Verdict};
@@ -63,7 +63,7 @@ pub struct Permit {
 
 #[derive(Debug)]
 struct Decision {
-    access: BucketAccess,
+    access: CallerAccess,
     answer: Answer,
     /// The snapshot's time, in milliseconds since the epoch.
     snapshot_ms: Option<u64>,
@@ -137,10 +137,10 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
 
 /// A bucket in which something could allow a request. It is no permission.
 #[derive(Debug)]
-pub struct Admitted(BucketAccess);
+pub struct Admitted(CallerAccess);
 
 impl Admitted {
-    pub fn access(&self) -> &BucketAccess {
+    pub fn access(&self) -> &CallerAccess {
         &self.0
     }
 }
@@ -174,11 +174,11 @@ async fn access(
     gateway: &Gateway,
     request: &AccessRequest,
     lookup: Lookup,
-) -> Result<BucketAccess, NotAuthorized> {
+) -> Result<CallerAccess, NotAuthorized> {
     let requester = &request.requester;
     let key = requester.caller.key.as_deref().map(|key| &key.id);
     match gateway.control.bucket_access(key, &request.bucket, lookup == Lookup::Fresh).await {
-        Ok(access) if requester.is_operator() => Ok(BucketAccess { given: Permissions::ALL, ..access }),
+        Ok(access) if requester.is_operator() => Ok(CallerAccess { given: Permissions::ALL, ..access }),
         Err(DomainError::NoSuchBucket { .. }) if requester.is_anonymous() => {
             Err(request.denied(request.action))
         }
@@ -209,7 +209,7 @@ async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<De
 
 async fn decide(
     gateway: &Gateway,
-    access: BucketAccess,
+    access: CallerAccess,
     request: &AccessRequest,
 ) -> Result<Decision, NotAuthorized> {
     let mut decision = Decision {
@@ -367,7 +367,7 @@ impl Permit {
         &self.request
     }
 
-    pub fn access(&self) -> &BucketAccess {
+    pub fn access(&self) -> &CallerAccess {
         &self.decision.access
     }
 

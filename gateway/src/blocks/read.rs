@@ -55,7 +55,7 @@ impl Fetch {
     async fn wait(mut self) -> Result<Bytes, DomainError> {
         match (&mut self.result).await {
             Ok(block) => block,
-            Err(_) => Err(DomainError::Internal("a block fetch was stopped".into())),
+            Err(_) => Err(DomainError::Internal("a block fetch was cancelled".into())),
         }
     }
 }
@@ -84,7 +84,8 @@ impl Blocks {
             match self.rows.store.get_block(entry.hash, entry.len as usize).await.map_err(DomainError::from) {
                 Ok(plain) if plain.len() == entry.len as usize => return Ok(plain),
                 Ok(_) => {
-                    let detail = format!("block {} has another length than its object says", entry.hash);
+                    let detail =
+                        format!("block {} does not have the length recorded in its object", entry.hash);
                     return Err(DomainError::Damaged { detail });
                 }
                 Err(error) if error.is_retryable() && tries + 1 < FETCH_TRIES => {
@@ -188,7 +189,7 @@ impl Plan {
             }
             if self.chunk >= self.chunks {
                 return Err(DomainError::Damaged {
-                    detail: format!("the block list of version {} ends early", self.version),
+                    detail: format!("the block list of version {} is truncated", self.version),
                 });
             }
             let mut blocks = VecDeque::from(blocks.read_manifest(self.version, self.chunk).await?);
@@ -289,7 +290,7 @@ pub(crate) fn read(
     if let ObjectData::Inline(bytes) = data {
         let range = range.start as usize..(range.end as usize).min(bytes.len());
         let piece = bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
-            detail: format!("version {version} is shorter than its size says"),
+            detail: format!("version {version} is shorter than its recorded size"),
         });
         return stream::once(async move { piece }).boxed();
     }

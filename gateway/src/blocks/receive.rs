@@ -128,7 +128,7 @@ impl StallGuard {
             match piece {
                 Some(piece) => break piece.transpose()?,
                 None if holds.is_some_and(Budget::is_wanted) => {
-                    let what = "the upload stood still while others waited";
+                    let what = "the upload stalled while other requests were waiting for its buffer";
                     return Err(DomainError::Overloaded { what });
                 }
                 None => {}
@@ -241,7 +241,7 @@ pub(crate) async fn receive(
 
 fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
     if announced.is_some_and(|l| size > l) {
-        let reason = format!("the body has more than the {} bytes announced", announced.unwrap_or_default());
+        let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
     if size > MAX_PUT_SIZE {
@@ -472,12 +472,12 @@ impl Blocks {
             Ok(_) if age > COMMIT_MAX_AGE => Err(not_fresh()),
             Ok(since) => Ok(Some(since)),
             Err(error) if age > RENEWAL_MAX_AGE || !matches!(error, StoreError::Unavailable(_)) => {
-                tracing::warn!(%error, ?age, "references of an upload under way could not be renewed; given up");
+                tracing::warn!(%error, ?age, "cannot renew the block references of an upload; aborting the upload");
                 Err(not_fresh())
             }
             Err(error) => {
                 // The references last much longer than one beat.
-                tracing::warn!(%error, "references of an upload under way could not be renewed; tried again soon");
+                tracing::warn!(%error, "cannot renew the block references of an upload; will retry");
                 Ok(None)
             }
         }

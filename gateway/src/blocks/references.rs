@@ -33,7 +33,7 @@ impl Referred {
 
 /// References of an upload could not be kept fresh.
 pub(crate) fn not_fresh() -> DomainError {
-    let detail = "references of blocks could not be renewed in time; the upload has to start over";
+    let detail = "the upload's block references could not be renewed in time; restart the upload";
     DomainError::unavailable(detail)
 }
 
@@ -121,7 +121,7 @@ impl Blocks {
         match row {
             Some(row) if !row.deleted => Ok(row.blocks),
             _ => Err(DomainError::Damaged {
-                detail: format!("block list {chunk} of version {version} is gone"),
+                detail: format!("block list {chunk} of version {version} is missing"),
             }),
         }
     }

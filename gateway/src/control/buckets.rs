@@ -8,7 +8,7 @@
 //! that is `objects::bucket`'s.
 
 use super::Control;
-use super::types::{Bucket, BucketAccess, BucketCounters, BucketEntry, BucketInfo, BucketKey, NewBucket};
+use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket};
 use super::usage::count_objects;
 use crate::error::DomainError;
 use crate::rows::all;
@@ -33,7 +33,7 @@ impl Control {
         key: Option<&KeyId>,
         name: &str,
         fresh: bool,
-    ) -> Result<BucketAccess, DomainError> {
+    ) -> Result<CallerAccess, DomainError> {
         let row = match key {
             None => None,
             Some(id) if fresh => Some(self.key_fresh(id).await?),
@@ -47,7 +47,7 @@ impl Control {
         let bucket = self.bucket_of(id, name, fresh).await?;
         let given =
             row.as_ref().and_then(|row| row.buckets.get(&id)).map(|given| given.value).unwrap_or_default();
-        Ok(BucketAccess { bucket, given, rules: self.settings(id).await?.rules()? })
+        Ok(CallerAccess { bucket, given, rules: self.settings(id).await?.rules()? })
     }
 
     /// The bucket of a global name, whoever asks. A missing one is read anew.
@@ -199,7 +199,7 @@ impl Control {
             self.rows.write_merge(&BucketRow { deleted: true, ..row.clone() }).await
         };
         if let Err(error) = discard.await {
-            tracing::warn!(bucket = %row.id, %error, "a bucket that did not get its name could not be deleted again");
+            tracing::warn!(bucket = %row.id, %error, "cannot clean up after a failed bucket creation; an empty bucket without a name remains");
         }
         self.buckets.remove(&row.id);
     }

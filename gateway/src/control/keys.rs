@@ -28,7 +28,9 @@ impl Control {
         }
         // Strangers may invent ids: only so many are asked for at once.
         let turn = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
-        let _turn = turn.map_err(|_| DomainError::Overloaded { what: "too many unknown access keys" })?;
+        let _turn = turn.map_err(|_| DomainError::Overloaded {
+            what: "too many concurrent lookups of unknown access keys",
+        })?;
         match known() {
             Some(row) => Ok(row),
             None => self.key_fresh(id).await,

@@ -68,7 +68,7 @@ impl Settings {
         let refuse = |reason| Err(DomainError::BucketState { reason });
         let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
         if is_locked(self) && !is_locked(next) {
-            return refuse("An object lock can't be taken away from a bucket.");
+            return refuse("Object Lock cannot be disabled once it is enabled on a bucket.");
         }
         let versioning = next.get::<Versioning>()?.map(|versioning| versioning.status);
         if versioning == Some(VersioningStatus::Enabled) {
@@ -81,11 +81,11 @@ impl Settings {
             );
         }
         if is_locked(next) {
-            return refuse("A bucket with an object lock keeps versions: its versioning must be enabled.");
+            return refuse("Object Lock requires versioning. Enable versioning on the bucket first.");
         }
         let snapshots = next.get::<Snapshots>()?.unwrap_or_default();
         if !snapshots.snapshots.is_empty() || snapshots.schedule.is_some() {
-            return refuse("Snapshots are made of versions: the bucket's versioning must be enabled.");
+            return refuse("Snapshots require versioning: the bucket's versioning must be enabled.");
         }
         Ok(())
     }

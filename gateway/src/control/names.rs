@@ -18,19 +18,19 @@ pub(crate) fn check_name(name: &str) -> Result<(), DomainError> {
     let bad = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
     let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
     if !(3..=63).contains(&name.len()) {
-        return bad("it has 3 to 63 characters");
+        return bad("it must have 3 to 63 characters");
     }
     if !name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.') {
-        return bad("only lower-case letters, digits, dots and hyphens");
+        return bad("it may contain only lower-case letters, digits, dots and hyphens");
     }
     if !edge(name.chars().next()) || !edge(name.chars().last()) {
-        return bad("it begins and ends with a letter or digit");
+        return bad("it must begin and end with a letter or digit");
     }
     if name.contains("..") || name.contains(".-") || name.contains("-.") {
-        return bad("a dot stands between letters or digits");
+        return bad("a dot must be between letters or digits");
     }
     if name.split('.').count() == 4 && name.split('.').all(|p| p.parse::<u8>().is_ok()) {
-        return bad("it does not look like an IP address");
+        return bad("it must not look like an IP address");
     }
     if name.starts_with("xn--") || name.ends_with("-s3alias") || name.ends_with("--ol-s3") {
         return bad("xn--, -s3alias and --ol-s3 are reserved");

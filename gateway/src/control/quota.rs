@@ -105,7 +105,7 @@ impl Control {
             (self.rows.env.clone(), self.rows.store.clone(), usage.clone(), row.clone());
         self.rows.env.spawn("count for quotas", async move {
             if let Err(error) = usage.count(turn, (&env, &*store), &row, env.now()).await {
-                tracing::debug!(%error, bucket = %row.id, "a bucket with quotas could not be counted; tried again");
+                tracing::debug!(%error, bucket = %row.id, "cannot read the bucket's usage for its quota; will retry");
             }
         });
     }

@@ -137,7 +137,7 @@ impl Control {
             if changed.count() > 0 { self.rows.write_merge(&settings).await } else { Ok(()) }
         };
         if let Err(error) = discard.await {
-            tracing::warn!(%bucket, %error, "the settings of a deleted bucket could not be deleted");
+            tracing::warn!(%bucket, %error, "cannot delete the settings of a deleted bucket; they remain stored");
         }
         self.settings.remove(&bucket);
     }

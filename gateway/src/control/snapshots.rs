@@ -31,7 +31,7 @@ impl Control {
         let take = |kept: &mut Snapshots| match kept.named(&snapshot.name) {
             Some(have) if *have == snapshot => Ok(false),
             Some(_) => {
-                let reason = format!("there is a snapshot `{}` already", snapshot.name);
+                let reason = format!("snapshot `{}` already exists", snapshot.name);
                 Err(DomainError::InvalidArgument { reason })
             }
             None => {
@@ -57,7 +57,7 @@ impl Control {
     pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
         if self.read_settings(bucket).await?.get::<Snapshots>()?.is_none_or(|kept| kept.named(name).is_none())
         {
-            let reason = format!("there is no snapshot `{name}`");
+            let reason = format!("snapshot `{name}` does not exist");
             return Err(DomainError::InvalidArgument { reason });
         }
         let drop = |kept: &mut Snapshots| {

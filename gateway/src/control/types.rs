@@ -60,7 +60,7 @@ impl Bucket {
 
 /// What a caller is to a bucket.
 #[derive(Clone, Debug)]
-pub struct BucketAccess {
+pub struct CallerAccess {
     pub bucket: Arc<Bucket>,
     /// The rights of his key.
     pub given: Permissions,

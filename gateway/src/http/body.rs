@@ -19,9 +19,9 @@ use std::time::Duration;
 /// Why a request's body can't be read on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("too little data came in {0} s")]
+    #[error("the client sent too little data in {0} s")]
     Stalled(u64),
-    #[error("the client broke off: {0}")]
+    #[error("the client aborted the request: {0}")]
     Broken(String),
 }
 
@@ -153,7 +153,7 @@ impl Body for ResponseBody {
                     if let Some(left) = left {
                         let Some(rest) = left.checked_sub(bytes.len() as u64) else {
                             return Poll::Ready(Some(Err(io::Error::other(
-                                "the answer is longer than announced",
+                                "the response body is longer than its Content-Length",
                             ))));
                         };
                         *left = rest;
@@ -161,9 +161,9 @@ impl Body for ResponseBody {
                     Poll::Ready(Some(Ok(Frame::data(bytes))))
                 }
                 Some(Err(error)) => Poll::Ready(Some(Err(error))),
-                None if left.is_some_and(|l| l > 0) => {
-                    Poll::Ready(Some(Err(io::Error::other("the answer ended before its announced length"))))
-                }
+                None if left.is_some_and(|l| l > 0) => Poll::Ready(Some(Err(io::Error::other(
+                    "the response body is shorter than its Content-Length",
+                )))),
                 None => Poll::Ready(None),
             },
         }

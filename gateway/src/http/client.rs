@@ -76,11 +76,11 @@ impl Remote {
 /// Why no answer came.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ClientError {
-    #[error("{host} can't be reached: {reason}")]
+    #[error("cannot connect to {host}: {reason}")]
     Unreachable { host: String, reason: String },
-    #[error("{host} did not answer within {} s", STALL_TIMEOUT.as_secs())]
+    #[error("{host} did not respond within {} s", STALL_TIMEOUT.as_secs())]
     Silent { host: String },
-    #[error("the connection to {host} broke: {reason}")]
+    #[error("the connection to {host} failed: {reason}")]
     Broken { host: String, reason: String },
 }
 
@@ -104,7 +104,7 @@ static TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let mut roots = rustls::RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
     for error in &found.errors {
-        tracing::warn!(%error, "some of this machine's certificate authorities can't be read");
+        tracing::warn!(%error, "cannot load some of the system's CA certificates");
     }
     roots.add_parsable_certificates(found.certs);
     Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
@@ -128,7 +128,7 @@ fn tls_failure(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(why)) => {
             format!(
-                "its certificate is not trusted ({why}). For a store with a private or self-signed one, give --ca-file"
+                "its certificate is not trusted ({why}). For a store with a private or self-signed certificate, use --ca-file"
             )
         }
         _ => error.to_string(),
@@ -223,11 +223,11 @@ impl Client {
             handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())
         };
         let connected = timeout(CONNECTING, connecting).await;
-        let connected = connected.map_err(|_| unreachable("no connection came about in time".into()))?;
+        let connected = connected.map_err(|_| unreachable("the connection attempt timed out".into()))?;
         let (sender, connection) = connected.map_err(unreachable)?;
         self.env.spawn("http client", async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to another server broke");
+                tracing::debug!(%error, "an outgoing HTTP connection failed");
             }
         });
         Ok(sender)
@@ -269,7 +269,7 @@ pub async fn read_all(mut body: Received, most: usize) -> io::Result<Vec<u8>> {
     while let Some(piece) = body.next().await {
         all.extend_from_slice(&piece?);
         if all.len() > most {
-            return Err(io::Error::other(format!("the answer is longer than {most} bytes")));
+            return Err(io::Error::other(format!("the response is longer than {most} bytes")));
         }
     }
     Ok(all)

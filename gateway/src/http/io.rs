@@ -197,7 +197,7 @@ impl ConnectionIo {
             return result;
         }
         ready!(self.writing.poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its answer")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads the response too slowly")))
     }
 
     /// Writes what goes before the answer.
@@ -243,7 +243,7 @@ impl AsyncRead for ConnectionIo {
         }
         if this.head.armed && !this.is_http_2() {
             ready!(this.head.poll(cx));
-            let text = "the head of a request did not come in time";
+            let text = "timed out waiting for the request headers";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
         if this.idling.poll(cx).is_ready() {

@@ -187,7 +187,7 @@ impl Server {
             };
             match accepted {
                 Ok((_, peer, None)) => {
-                    tracing::debug!(%peer, "refused: its address has too many connections");
+                    tracing::debug!(%peer, "connection refused: the client's address has reached its connection limit");
                 }
                 Ok((stream, peer, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
@@ -215,7 +215,10 @@ impl Server {
         drop(listener);
         connections.close();
         if tokio::time::timeout(shared.config.shutdown_grace, connections.wait()).await.is_err() {
-            tracing::warn!(left = connections.len(), "breaking off requests: the grace time is over");
+            tracing::warn!(
+                left = connections.len(),
+                "aborting the remaining requests: the shutdown grace period has expired"
+            );
             kill.cancel();
             connections.wait().await;
         }
@@ -309,7 +312,7 @@ async fn serve_connection(
         result = connection.as_mut() => result,
     };
     if let Err(error) = result {
-        tracing::debug!(%peer, %error, "connection broke off");
+        tracing::debug!(%peer, %error, "connection closed with an error");
     }
 }
 
@@ -483,7 +486,7 @@ impl Body for TrackedBody {
                 tracing::warn!(
                     endpoint = self.report.finished.endpoint,
                     %error,
-                    "an answer broke off in the middle of its body"
+                    "a response was aborted in the middle of its body"
                 );
             }
             _ => {}

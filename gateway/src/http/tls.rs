@@ -22,11 +22,11 @@ use tokio_util::sync::CancellationToken;
 pub enum TlsError {
     #[error("cannot read {path}: {source}")]
     Read { path: PathBuf, source: std::io::Error },
-    #[error("{path} holds no usable PEM {what}: {reason}")]
+    #[error("{path} contains no usable PEM {what}: {reason}")]
     Pem { path: PathBuf, what: &'static str, reason: String },
-    #[error("certificate {certificate} and key {key} don't make a server: {source}")]
+    #[error("cannot use certificate {certificate} with key {key}: {source}")]
     Pair { certificate: PathBuf, key: PathBuf, source: rustls::Error },
-    #[error("the node is stopping")]
+    #[error("the gateway is shutting down")]
     Stopping,
 }
 
@@ -98,7 +98,7 @@ impl Tls {
                 Err(error) => {
                     let text = error.to_string();
                     if text != last_error {
-                        tracing::warn!(error = %text, "keeping the TLS certificate in force: the files can't be used");
+                        tracing::warn!(error = %text, "cannot reload the TLS certificate; keeping the current one");
                         last_error = text;
                     }
                 }
@@ -121,7 +121,7 @@ async fn read(env: &Env, files: &TlsFiles) -> Result<Pair, TlsError> {
         let key = read_file(&files.key)?;
         if is_world_readable(&files.key) {
             let key = files.key.display();
-            tracing::warn!(%key, "other users can read the key of the certificate: chmod 600, or 640 with its group");
+            tracing::warn!(%key, "other users can read the TLS private key: run chmod 600 on it, or chmod 640 to keep group access");
         }
         let fingerprint = Hash::of(&[Hash::of(&certificate).0, Hash::of(&key).0].concat());
         let first = CertificateDer::from_pem_slice(&certificate).ok();

@@ -8,7 +8,9 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use std::sync::Arc;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the CA certificates cannot be used: {0}. Give a PEM file with lines -----BEGIN CERTIFICATE-----")]
+#[error(
+    "the CA certificates cannot be used: {0}. Provide a PEM file that contains -----BEGIN CERTIFICATE-----"
+)]
 pub struct InvalidCertificates(String);
 
 /// Accepts a chain that leads to one of the certificates, or exactly one of them. The latter is for self-signed certificates, which

@@ -32,10 +32,10 @@ impl K2vSearch {
             return Ok(());
         }
         if self.start.is_none() {
-            return Err(invalid("with `singleItem`, `start` is the item's sort key and must be given"));
+            return Err(invalid("with `singleItem`, `start` is the item's sort key and is required"));
         }
         if self.prefix.is_some() || self.end.is_some() || self.limit.is_some() || self.reverse {
-            return Err(invalid("with `singleItem`, `prefix`, `end`, `limit` and `reverse` can't be given"));
+            return Err(invalid("with `singleItem`, `prefix`, `end`, `limit` and `reverse` are not allowed"));
         }
         Ok(())
     }

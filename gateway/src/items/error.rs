@@ -12,20 +12,20 @@ pub enum ItemError {
     Domain(#[from] DomainError),
     #[error("the item does not exist")]
     NoSuchItem,
-    #[error("a {what} key has at most {MAX_K2V_KEY} bytes of UTF-8, this one has {len}")]
+    #[error("a {what} key can have at most {MAX_K2V_KEY} bytes of UTF-8, but this one has {len}")]
     KeyLength { what: &'static str, len: usize },
-    #[error("the value has {size} bytes; this gateway takes {max}")]
+    #[error("the value has {size} bytes; the limit is {max}")]
     ValueTooLarge { size: usize, max: usize },
-    #[error("the batch has {count} entries; this gateway takes {max}: send several")]
+    #[error("the batch has {count} entries; the limit is {max}: split it into several batches")]
     BatchTooLong { count: usize, max: usize },
-    #[error("the body is longer than the {max} bytes that this gateway takes: send several batches")]
+    #[error("the body is longer than the limit of {max} bytes: split it into several batches")]
     BodyTooLarge { max: usize },
     /// By their index in the request; all other items were written.
     #[error("{}", refusal_text(.items, *.total))]
     Refused { items: Vec<(usize, K2vRefusal)>, total: usize },
     #[error(transparent)]
     Marker(#[from] MarkerError),
-    #[error("the range holds more than {max} bytes that are new to the poll: poll a part of it")]
+    #[error("the changes in the range exceed {max} bytes: poll a smaller range")]
     RangeTooLarge { max: usize },
 }
 
@@ -33,9 +33,9 @@ fn refusal_text(items: &[(usize, K2vRefusal)], total: usize) -> String {
     let Some((index, why)) = items.first() else { return "items were refused".into() };
     let why = match why {
         K2vRefusal::TooLarge => {
-            "its concurrent values would be too large, or too many, together: read it, merge them, and write with the token"
+            "its concurrent values would exceed the size or count limit: read the item, merge the values, and write the result with the causality token"
         }
-        K2vRefusal::Token => "its causality token is not one that a server gave out for it",
+        K2vRefusal::Token => "its causality token was not issued for this item",
     };
     match total {
         1 => format!("the item was not written: {why}"),

@@ -70,7 +70,7 @@ impl Items {
         while done < keys.len() {
             let found = self.store().read(bucket.id(), partition_key, &keys[done..], false).await?;
             if found.is_empty() {
-                return Err(DomainError::Internal("an answer without any item".into()));
+                return Err(DomainError::Internal("a batch read returned no items".into()));
             }
             for item in found {
                 sum = plus(sum, grown(item.unwrap_or_default(), &group[done].1));

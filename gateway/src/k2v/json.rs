@@ -14,8 +14,7 @@ use std::fmt;
 
 /// A body as JSON.
 pub fn parse<T: DeserializeOwned>(body: &[u8]) -> K2vResult<T> {
-    serde_json::from_slice(body)
-        .map_err(|e| K2vFailure::invalid(format!("the body is not the JSON that is expected: {e}")))
+    serde_json::from_slice(body).map_err(|e| K2vFailure::invalid(format!("invalid JSON body: {e}")))
 }
 
 /// An answer as JSON.

@@ -57,7 +57,7 @@ impl K2vRequest {
 
     fn form(&self) -> K2vResult<Form> {
         accept::form(&self.headers).ok_or_else(|| {
-            let text = "items are application/json or application/octet-stream, neither of which is accepted";
+            let text = "the Accept header must allow application/json or application/octet-stream";
             K2vFailure::new(406, "NotAcceptable", text)
         })
     }
@@ -178,7 +178,7 @@ impl Call<'_> {
         let sort_key = request.sort_key()?;
         let seen = request.token()?.filter(|seen| !seen.is_empty()).ok_or_else(|| {
             K2vFailure::invalid(format!(
-                "a deletion needs the header `{TOKEN}` of a read, which says which values it deletes"
+                "a deletion needs the header `{TOKEN}` from a previous read, to identify the values to delete"
             ))
         })?;
         self.gateway.items.insert(self.bucket, request.partition_key(), sort_key, seen, None).await?;
@@ -190,7 +190,7 @@ impl Call<'_> {
         let reverse = match query.get("reverse") {
             None | Some("false") => false,
             Some("true") => true,
-            Some(_) => return Err(K2vFailure::invalid("`reverse` is `true` or `false`")),
+            Some(_) => return Err(K2vFailure::invalid("`reverse` must be `true` or `false`")),
         };
         let limit = request.number("limit")?;
         if limit == Some(0) {

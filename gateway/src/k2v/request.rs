@@ -34,7 +34,9 @@ pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> K2vResult<O
     let Some(value) = values.next() else { return Ok(None) };
     match value.to_str() {
         Ok(text) if values.next().is_none() => Ok(Some(text.trim())),
-        _ => Err(K2vFailure::invalid(format!("the header `{name}` is given more than once, or is not text"))),
+        _ => Err(K2vFailure::invalid(format!(
+            "the header `{name}` is repeated or contains invalid characters"
+        ))),
     }
 }
 
@@ -49,7 +51,9 @@ impl K2vRequest {
             return Ok(None);
         };
         let number = text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten();
-        number.map(Some).ok_or_else(|| K2vFailure::invalid(format!("the header `{name}` is not a length")))
+        number
+            .map(Some)
+            .ok_or_else(|| K2vFailure::invalid(format!("the header `{name}` is not a valid length")))
     }
 
     /// Reads the body, at most `max` bytes, and verifies it; `times` as in [`crate::domain::Items::receive`].
@@ -73,7 +77,7 @@ impl K2vRequest {
         let body: Body = payload::verified(raw, payload, length.unwrap_or_default(), None);
         let data = gateway.items.receive(body, length, max, times).await?;
         if md5.is_some_and(|expected| Md5::digest(data.get())[..] != expected[..]) {
-            return Err(K2vFailure::new(400, "BadDigest", "the body's MD5 is not the one announced"));
+            return Err(K2vFailure::new(400, "BadDigest", "the body does not match its Content-MD5"));
         }
         self.permit.confirm(gateway).await.map_err(DomainError::from)?;
         Ok(data)

@@ -66,7 +66,7 @@ impl Target {
     pub fn of(raw_path: &str, query: &Query) -> K2vResult<Self> {
         let decode = |text: &str| {
             percent::decode(text, false)
-                .map_err(|e| K2vFailure::new(400, "InvalidURI", format!("the path can't be read: {e}")))
+                .map_err(|e| K2vFailure::new(400, "InvalidURI", format!("invalid path: {e}")))
         };
         let rest = raw_path.strip_prefix('/').unwrap_or(raw_path);
         // Cut before decoding: an encoded slash belongs to the name.
@@ -81,7 +81,7 @@ impl Target {
             return Err(K2vFailure::new(
                 400,
                 "InvalidBucketName",
-                "the path names no bucket: /BUCKET/PARTITION-KEY",
+                "the path has no bucket: use /BUCKET/PARTITION-KEY",
             ));
         }
         Ok(Self { bucket, partition_key })
@@ -104,7 +104,7 @@ pub fn route(method: &Method, target: &Target, query: &Query) -> K2vResult<Opera
         None => bucket(method, query),
     };
     let operation = operation.ok_or_else(|| {
-        let text = format!("{method} is not a method for this path and query");
+        let text = format!("{method} is not allowed for this path and query");
         K2vFailure::new(405, "MethodNotAllowed", text)
     })?;
     match query.iter().map(|(name, _)| name).find(|name| !operation.parameters().contains(name)) {

@@ -72,10 +72,10 @@ pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
     let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
     while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
         if let Err(error) = gateway.control.keep_schedules().await {
-            tracing::warn!(%error, "snapshots that are due could not be taken; they will be");
+            tracing::warn!(%error, "cannot take scheduled snapshots; will retry");
         }
         if let Err(error) = run_due(&gateway, &env, &answered).await {
-            tracing::warn!(%error, "the lifecycle rules of buckets could not be read");
+            tracing::warn!(%error, "cannot read the buckets' lifecycle rules; will retry");
         }
         pause = POLL_INTERVAL;
     }
@@ -97,10 +97,10 @@ pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> 
         }
         match run(gateway, (env, Pace::new(env, answered)), &settings, record).await {
             Ok(removed) => {
-                tracing::info!(bucket = %settings.bucket, ?removed, "lifecycle rules were carried out");
+                tracing::info!(bucket = %settings.bucket, ?removed, "lifecycle rules applied");
             }
             Err(error) => {
-                tracing::warn!(bucket = %settings.bucket, %error, "lifecycle rules could not be carried out; they will be tried again");
+                tracing::warn!(bucket = %settings.bucket, %error, "cannot apply lifecycle rules; will retry");
             }
         }
     }

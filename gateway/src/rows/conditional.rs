@@ -350,7 +350,9 @@ impl ConditionalWrite {
                     return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
                 (Found::Over(End::Failed), None) => {
-                    return Err(DomainError::Internal("a write without a condition failed on one".into()));
+                    return Err(DomainError::Internal(
+                        "an unconditional write reported a failed condition".into(),
+                    ));
                 }
                 (Found::Over(End::Unknown), _) => return Err(DomainError::Overtaken),
             };

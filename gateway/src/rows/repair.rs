@@ -20,12 +20,12 @@ impl Rows {
         self.env.spawn("read repair", async move {
             let left = REPAIR_MAX_AGE.saturating_sub(asked.age(&env));
             if left.is_zero() {
-                tracing::debug!("a read repair came too late and is dropped");
+                tracing::debug!("read repair skipped: the read is too old");
                 return;
             }
             let write = store.write_rows(place, WriteMode::Merge, vec![row]);
             if let Ok(Err(error)) = tokio::time::timeout(left, write).await {
-                tracing::debug!(%error, "read repair failed; anti-entropy will do it");
+                tracing::debug!(%error, "read repair failed; anti-entropy will repair the row");
             }
             drop(permit);
         });
@@ -51,9 +51,11 @@ impl Rows {
             }
             match tokio::time::timeout(left, self.store.write_rows(place, WriteMode::Merge, batch)).await {
                 Ok(Ok(Wrote::Done)) => Ok(()),
-                Ok(Ok(Wrote::Outdated(_))) => Err(failed("nodes refuse a merge as outdated".into())),
+                Ok(Ok(Wrote::Outdated(_))) => {
+                    Err(failed("the nodes rejected the write-back as outdated".into()))
+                }
                 Ok(Err(error)) => Err(failed(error.to_string())),
-                Err(_) => Err(failed("nodes take too long".into())),
+                Err(_) => Err(failed("the write-back timed out".into())),
             }
         };
         all(batches(rows).into_iter().map(write).collect()).await?;

@@ -97,7 +97,7 @@ impl ClusterStore {
             self.cluster.env().spawn("report of a bad block", async move {
                 let report = ReportBlock { block };
                 if let Err(error) = cluster.call(node, &report, Body::empty(), CALL_DEADLINE).await {
-                    tracing::debug!(%block, node = %node.short(), %error, "a bad copy could not be reported");
+                    tracing::debug!(%block, node = %node.short(), %error, "cannot report a corrupt block to its storage node");
                 }
             });
         }

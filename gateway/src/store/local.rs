@@ -67,9 +67,9 @@ impl Beside {
         let error = match tokio::time::timeout(timeout, read).await {
             Ok(Ok(plain)) => return Some(plain),
             Ok(Err(error)) => error,
-            Err(_) => "it takes too long".into(),
+            Err(_) => "the read timed out".into(),
         };
-        tracing::debug!(%block, error, "a block of the node beside could not be read directly");
+        tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
         self.from.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
         None
     }
@@ -78,7 +78,7 @@ impl Beside {
 fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Result<Bytes> {
     let len = *len as usize;
     if len > max + block::OVERHEAD {
-        return Err(io::Error::other("it is longer than the block may be"));
+        return Err(io::Error::other("the stored block exceeds the expected size"));
     }
     let file = OpenOptions::new().read(true).open(file)?;
     let envelope = read_range(&file, *at, len)?;
@@ -86,7 +86,7 @@ fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Resul
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
-        return Err(io::Error::other("something else lies there by now"));
+        return Err(io::Error::other("checksum mismatch: the block was moved or is corrupt"));
     }
     block::plain(&Bytes::from(envelope), max).map_err(io::Error::other)
 }

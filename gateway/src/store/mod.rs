@@ -48,7 +48,7 @@ pub enum StoreError {
     #[error("{0}")]
     Locked(String),
     /// Other writers of the row kept coming first.
-    #[error("other writers of the same row kept coming first")]
+    #[error("write conflict: too many concurrent writes to the same row")]
     Contended,
 }
 
@@ -231,7 +231,12 @@ pub trait Store: Send + Sync + 'static {
     /// (`common::slice`).
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
         let plain = self.get_block(block.hash, block.len as usize).await?;
-        let short = || StoreError::Damaged(format!("block {} is shorter than its object says", block.hash));
+        let short = || {
+            StoreError::Damaged(format!(
+                "block {} is shorter than the length recorded in its object",
+                block.hash
+            ))
+        };
         if range.end <= plain.len() { Ok(plain.slice(range)) } else { Err(short()) }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
-use crate::domain::{BodyMemory, BucketAccess, DomainError, Gateway, Right, VersionName};
+use crate::domain::{BodyMemory, CallerAccess, DomainError, Gateway, Right, VersionName};
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
 use crate::s3::copy_source::CopySource;
@@ -34,7 +34,7 @@ pub(in crate::s3) struct Context {
     pub(super) config: Arc<S3Config>,
     pub(super) request: S3Request,
     /// The caller's access to the bucket, if that exists already.
-    pub(super) access: Option<BucketAccess>,
+    pub(super) access: Option<CallerAccess>,
     /// The time of the snapshot that is read instead of the bucket.
     pub(super) snapshot: Option<u64>,
     /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries have their own.
