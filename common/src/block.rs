@@ -104,7 +104,7 @@ pub fn open(envelope: &Bytes, expect: &Hash, max_size: usize) -> Result<Bytes, E
     if found == *expect { Ok(plain) } else { Err(EnvelopeError::WrongHash { expected: *expect, found }) }
 }
 
-/// As [`open`] for someone who checks the bytes in another way.
+/// Like [`open`], for callers that verify the bytes in another way.
 pub fn plain(envelope: &Bytes, max_size: usize) -> Result<Bytes, EnvelopeError> {
     let parsed = Envelope::parse(envelope)?;
     let size = parsed.plain_size()?;

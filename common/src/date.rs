@@ -1,4 +1,4 @@
-//! Moments as S3's documents write them: ISO 8601 with milliseconds, in UTC.
+//! Timestamps in the format of S3's XML: ISO 8601 with milliseconds, in UTC.
 
 use jiff::Timestamp;
 use jiff::fmt::strtime;

@@ -1,4 +1,4 @@
-//! Reading parts of files; who may read those that are made.
+//! File helpers: range reads and permissions.
 
 use std::fs::File;
 use std::io;
@@ -17,7 +17,7 @@ pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
             Err(error) => return Err(error.into()),
         }
     }
-    // The allocator may have given more room than was asked for.
+    // The allocator may have returned more capacity than requested.
     bytes.truncate(len);
     Ok(bytes)
 }
@@ -28,7 +28,7 @@ pub fn keep_private() {
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
 }
 
-/// Takes from strangers what they may do in a directory; its group keeps its rights.
+/// Removes the permissions of other users from a directory (`chmod o-rwx`).
 pub fn remove_world_access(dir: &Path) -> io::Result<()> {
     const OTHERS: u32 = 0o007;
     let mode = std::fs::metadata(dir)?.permissions().mode();

@@ -89,9 +89,9 @@ pub struct Together(Mutex<Shared>);
 struct Shared {
     /// In no hurry yet: they go along with the next that is.
     gathering: Vec<Job>,
-    /// To be taken by who hashes.
+    /// Jobs that no hashing thread has taken yet.
     waiting: VecDeque<Job>,
-    /// Lanes that those who hash now have left.
+    /// Unused lanes of the threads that are hashing now.
     free: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Addresses and ranges of them.
+//! IP addresses and CIDR ranges.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,7 +1,6 @@
-//! What the manager of services that started this process wants to hear, if one did: systemd, or another that sets
-//! `NOTIFY_SOCKET`.
+//! Notifications to the service manager (systemd, or any other that sets `NOTIFY_SOCKET`).
 //!
-//! Nothing here waits: a manager that does not listen must not stop a daemon that works.
+//! Sending never blocks, so an unresponsive manager cannot stall the daemon.
 
 use std::ffi::OsString;
 use std::os::linux::net::SocketAddrExt as _;

@@ -3,7 +3,7 @@
 //!
 //! A block is named by its blake3 hash, which is the root of a binary tree over its bytes (BLAKE3 paper, section 2.1). A
 //! slice is that tree walked from left to right: of each subtree outside of the range only the chaining value (32 bytes), the
-//! rest as leaves of up to [`LEAF`] bytes. Whoever has the block's hash and length computes the root from it.
+//! rest as leaves of up to [`LEAF`] bytes. A reader with the block's hash and length computes the root from it.
 //!
 //! Guarantee: [`verify`] returns nothing but the bytes that [`crate::hash::Hash::of`] was made from.
 //!

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The largest time a stamp may carry, in microseconds (some 146,000 years): leaves room to go above any
+/// The largest time a stamp may carry, in microseconds (some 146,000 years): leaves headroom to go above any
 /// stamp ever accepted, however wrong the clock that made it.
 pub const MAX_MICROS: u64 = u64::MAX / 4;
 

@@ -36,8 +36,8 @@ pub const HEARTBEAT_RETRY: Duration = Duration::from_secs(30);
 pub const RENEWAL_MAX_AGE: Duration = Duration::from_mins(15);
 /// No version is committed whose references were written or renewed longer ago.
 pub const COMMIT_MAX_AGE: Duration = Duration::from_mins(30);
-/// References that were not renewed for less than this are never asked after. Above [`COMMIT_MAX_AGE`] there is room for
-/// clocks that run differently and calls on their way.
+/// References renewed more recently than this are never checked for abandonment. The margin above [`COMMIT_MAX_AGE`] covers
+/// clock drift and calls in flight.
 pub const MIN_UNCOMMITTED_AGE: Duration = Duration::from_mins(40);
 
 const fn within(parts: &[Duration], whole: Duration) -> bool {
@@ -52,7 +52,7 @@ const fn within(parts: &[Duration], whole: Duration) -> bool {
 const _: () =
     assert!(within(&[CALL_DEADLINE], MESSAGE_LIFETIME) && within(&[PULL_DEADLINE], MESSAGE_LIFETIME));
 const _: () = assert!(within(&[PULLED_MAX_AGE], MESSAGE_LIFETIME));
-// Whoever writes back begins a last try a deadline after the first, and that takes another.
+// A write-back starts its last attempt one deadline after the first, and that attempt takes another.
 const _: () = assert!(within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEADLINE], MIN_TOMBSTONE_SETTLE));
 const _: () = assert!(within(&[MESSAGE_LIFETIME, MESSAGE_LIFETIME], MIN_TOMBSTONE_SETTLE));
 const _: () = assert!(within(&[PROMISE_MAX_AGE, CALL_DEADLINE], MIN_PROMISE_KEEP));

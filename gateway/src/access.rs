@@ -1,7 +1,8 @@
-//! Who may do what with a bucket: the rights of access keys, and what the bucket's own settings say.
+//! A bucket's authorization rules: key permissions, bucket policy, ACLs and public access block. [`crate::authorize`] applies
+//! them.
 //!
-//! A denial by the policy counts more than anything; otherwise one permission is enough, wherever it stands. Whoever owns a
-//! bucket can always change its policy, or nobody could mend one that shuts everybody out.
+//! An explicit denial in the policy overrides everything; otherwise any one grant is enough. An owner can always change the
+//! policy, so that a policy that locks everyone out can be repaired.
 
 use hayloft_common::policy::{Evaluation, Policy, PolicyQuery, Region, Verdict};
 use hayloft_common::schema::setting::{
@@ -29,7 +30,7 @@ const OF_OBJECTS: &[&str] = &[
     "s3:PutObjectAcl",
     "s3:PutObjectVersionAcl",
 ];
-/// What an owner can't be denied.
+/// Actions that a policy cannot deny to an owner.
 const POLICY_ACTIONS: [&str; 3] = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// The name of an object's ACL among its stored headers. It is never returned with them.
@@ -41,7 +42,7 @@ pub fn acl_of(headers: &[(String, String)]) -> AccessList {
     stored.and_then(|(_, acl)| acl.parse().ok()).unwrap_or_default()
 }
 
-/// What the settings of a bucket say of who may use it.
+/// The access rules in a bucket's settings.
 #[derive(Debug, Default)]
 pub struct Rules {
     policy: Option<Policy>,

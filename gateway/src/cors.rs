@@ -1,4 +1,4 @@
-//! Pages of other origins: what a bucket's CORS rules let them do, and the headers by which a browser is told.
+//! CORS: matches cross-origin requests against a bucket's rules and sets the response headers.
 
 use crate::domain::{DomainError, Gateway};
 use crate::http::body::ResponseBody;

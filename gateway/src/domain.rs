@@ -108,7 +108,7 @@ impl Gateway {
         }
     }
 
-    /// Waits for work that goes on beside requests, for `most` at the longest ([`Control::wait_for_work`]). `None`: the gateway is gone.
+    /// Waits at most `most` for background work ([`Control::wait_for_work`]). `None` if the gateway was dropped.
     pub async fn next_work(gateway: &Weak<Self>, most: Duration) -> Option<Arc<Self>> {
         let control = gateway.upgrade()?.control.clone();
         control.wait_for_work(most).await;

@@ -1,6 +1,6 @@
-//! What happened in the cluster and who changed what: noted by gateways, and kept for 30 days as items of a bucket that no name leads to.
+//! The event log: cluster events and administrative changes. Gateways store them for 30 days as K2V items of a hidden bucket.
 //!
-//! Noting waits for nobody. What several gateways see at once is written under one key, so it is kept once.
+//! Recording an event never blocks. An event that several gateways observe is written under one key, so it is stored once.
 
 use crate::control::types::Bucket;
 use crate::items::Items;

@@ -1,8 +1,7 @@
-//! The front door of the ports that clients use: what is done with every request, whatever interface it speaks.
+//! The request pipeline that S3 and K2V share.
 //!
-//! A request goes through fixed steps, each of which can refuse it before the next: its head is taken apart once, the interface
-//! finds the operation, the signature tells who calls, and the interface [authorizes](crate::authorize) and runs the
-//! operation. Whatever is refused on the way, the interface puts in its own form.
+//! Each step can refuse the request: the head is parsed once, the API finds the operation, the signature authenticates the
+//! caller, and the API [authorizes](crate::authorize) and runs the operation. Each API renders errors in its own format.
 
 use crate::auth::{self, AuthConfig, AuthError, Caller, RequestHead, presigned, sigv2};
 use crate::cors::{self, CorsError};
@@ -87,7 +86,7 @@ pub struct Head {
     pub headers: HeaderMap,
 }
 
-/// Put into a request's extensions by another port of this gateway, which has made sure who calls. Nobody outside can.
+/// A request extension with a caller that another port of this gateway has authenticated. Clients cannot set it.
 #[derive(Clone)]
 pub(crate) struct Known(pub(crate) Caller);
 

@@ -20,16 +20,16 @@ pub const DIGEST_QUEUE: usize = 2;
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// Tries of a write that replicas call outdated, each above the newest stamp seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
-/// Longest wait for others at this gateway who write the same row conditionally.
+/// Longest wait for this gateway's other conditional writes of the same row.
 pub const TURN_WAIT: Duration = Duration::from_secs(5);
 /// How long it is asked what became of a conditional write that got too few answers, and how often.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for buffer memory before a request is refused with "slow down".
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
-/// While others wait for buffer memory, an upload that holds some is given so long for the next [`MIN_PROGRESS_BYTES`].
+/// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// What a client has to send in the time allowed: a slow mobile line gives it in a second.
+/// The data that resets a stall timeout. A slow mobile link transfers it in a second.
 pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// Memory for XML bodies that are read whole and for what is parsed from them: of signed requests, of anonymous ones.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
@@ -57,7 +57,7 @@ pub const CONTROL_REFRESH_BATCH: usize = 64;
 pub const KEY_LOOKUPS: usize = 32;
 /// A count of what a bucket with quotas holds is made anew after so long, if it is written to.
 pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
-/// Longest wait for writes under way to end before one is refused for want of the room that they take.
+/// Longest wait for writes in progress to release their quota reservations before a write is refused.
 pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What an open upload said of its checksums is remembered for so long.
 pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);

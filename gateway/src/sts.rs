@@ -1,7 +1,7 @@
-//! Temporary credentials, on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity, as clients of AWS ask for them.
+//! STS on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity.
 //!
-//! A key hands out credentials that may do what it may, or less by a policy of their own; there are no roles. Nothing is kept
-//! ([`crate::auth::session`]).
+//! Temporary credentials have the permissions of the key that requested them, optionally restricted by a session policy. There
+//! are no roles, and nothing is stored ([`crate::auth::session`]).
 
 use crate::auth::session::{self, Credentials, Session};
 use crate::auth::{self, AuthConfig, Caller, Proof, RequestHead};
@@ -32,7 +32,7 @@ const MAX_BODY: usize = 64 << 10;
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
 
-/// The handler of the S3 port: S3, and this beside it.
+/// The handler of the S3 port, which serves both S3 and STS.
 pub struct WithSts {
     s3: S3Api,
     gateway: Arc<Gateway>,

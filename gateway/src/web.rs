@@ -1,7 +1,7 @@
-//! Websites: buckets by host name, for visitors who know nothing of S3.
+//! Static website hosting: serves buckets by host name.
 //!
-//! A visitor is a stranger with a browser: he gets what the bucket's policy and ACLs let strangers read, found by the rules of the
-//! bucket's website. The ordinary page is one read; only a path without its last slash costs a second.
+//! Requests are anonymous. The bucket's website configuration selects the object, and its policy and ACLs must allow anonymous
+//! reads of it. A page costs one read; a directory path without its trailing slash costs two.
 
 use crate::auth::Caller;
 use crate::authorize::{self, NotAuthorized, Permit, Requester};

@@ -1,4 +1,4 @@
-//! Calling several replicas until enough have answered (`common/docs/design.md`, "Consistency").
+//! Quorum calls and hedging: calling several replicas until enough have answered (`common/docs/design.md`, "Consistency").
 //!
 //! The rule when enough is reached is [`Tracker`]'s (pure, in `common`); here is the waiting around it:
 //!

@@ -50,7 +50,7 @@ pub fn encode<T: Format>(value: &T) -> Vec<u8> {
 
 /// `value` as msgpack, behind `prefix`.
 pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
-    // To copy a short value once costs less than to let its buffer grow, and leaves no room unused where it is kept.
+    // Copying a short value once is cheaper than growing its buffer, and leaves no unused capacity.
     thread_local!(static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
     let mut bytes = SCRATCH.take();
     bytes.clear();

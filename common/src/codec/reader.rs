@@ -12,7 +12,7 @@ use serde::de::{
 };
 use std::fmt;
 
-/// No type of ours is nested nearly so deep, and any stack has room for it.
+/// Far deeper than any of our types, and small enough for any stack.
 const MAX_DEPTH: u8 = 100;
 
 /// Reads one value.

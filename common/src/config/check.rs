@@ -1,4 +1,4 @@
-//! Checks the values of a configuration, and notes every problem.
+//! Validates configuration values and collects every problem.
 
 use super::environment::Origin;
 use super::keys;

@@ -1,4 +1,4 @@
-//! The section of the console in the file of a gateway.
+//! The `[console]` section of a gateway's configuration.
 
 use super::check::Check;
 use super::secret::{Secret, Source};
@@ -21,7 +21,7 @@ pub struct ConsoleConfig {
     pub(super) oidc_client_secret: Option<Secret>,
     /// A file that holds that.
     oidc_client_secret_file: Option<PathBuf>,
-    /// Who may do everything: verified e-mail addresses, and `group:NAME`. Everybody else acts with the access key whose name is
+    /// Users with full access: verified e-mail addresses, and `group:NAME`. Other users act as the access key whose name is
     /// their verified e-mail address.
     pub oidc_operators: Vec<String>,
     /// Treats an e-mail address as verified when the provider omits the `email_verified` claim. An explicit `false` still counts.

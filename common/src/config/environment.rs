@@ -1,8 +1,8 @@
-//! Keys of the configuration from variables of the environment, for platforms that hand them to a service.
+//! Configuration from environment variables.
 //!
-//! The variable of `s3_api.api_bind_addr` is `HAYLOFT_S3_API_API_BIND_ADDR`, and so on for every key. It comes before the
-//! file. Its value is written without quotes; a list with commas between its items, or as in the file. One that is empty
-//! counts as not set. Secrets have shorter names, and ways of their own: see [`secret`](super::secret).
+//! Every key has one: `s3_api.api_bind_addr` is `HAYLOFT_S3_API_API_BIND_ADDR`. A variable overrides the file. Values have no
+//! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
+//! own rules: see [`secret`](super::secret).
 
 use super::known::Known;
 use super::problem::{Problem, line_of};

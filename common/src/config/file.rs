@@ -1,4 +1,4 @@
-//! Reads a configuration file: what its keys are, whether they are known, and what the environment says instead.
+//! Reads a configuration file, checks for unknown keys and applies environment overrides.
 
 use super::check::Check;
 use super::environment::{Origin, Variables};

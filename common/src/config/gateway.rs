@@ -59,8 +59,7 @@ pub struct GatewayConfig {
     /// Accept secrets in files that other users of this machine can read.
     #[serde(default)]
     pub allow_world_readable_secrets: bool,
-    /// Addresses of proxies that are believed when they say for whom they ask, by which name and whether over TLS
-    /// (`X-Forwarded-For`, `-Host`, `-Proto`).
+    /// Addresses of proxies whose `X-Forwarded-For`, `-Host` and `-Proto` headers are trusted.
     #[serde(default)]
     trusted_proxies: Vec<String>,
     /// The S3 port.
@@ -211,7 +210,7 @@ pub struct GatewayAdmin {
     admin_token: Option<Secret>,
     /// A file that holds it.
     admin_token_file: Option<PathBuf>,
-    /// Who may read `/metrics`.
+    /// The bearer token for `/metrics`.
     metrics_token: Option<Secret>,
     /// A file that holds it.
     metrics_token_file: Option<PathBuf>,

@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// A storage node to dial.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Who must answer; `None` accepts any member of the cluster.
+    /// The expected node; `None` accepts any member of the cluster.
     pub id: Option<NodeId>,
     /// A name or an address, and a port. Names are resolved at each dial.
     pub addr: String,

@@ -1,7 +1,7 @@
-//! A configuration that is read again while its daemon runs, at SIGHUP.
+//! Reloads the configuration on SIGHUP.
 //!
-//! What can change then is taken over by whoever follows the newest one; every other key that changed is named in the log,
-//! since it needs a restart. A file that can't be used changes nothing.
+//! Subscribers apply the keys that can change at run time. Every other changed key is logged as needing a restart. An invalid
+//! file changes nothing.
 
 use super::file::{File, load, process_env};
 use super::keys::Keys;

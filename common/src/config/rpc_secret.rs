@@ -1,8 +1,8 @@
-//! The secret that makes a machine a member of its cluster, and how a running cluster gets another one.
+//! The cluster secret, which authenticates members, and its rotation.
 //!
-//! Usually it is one text of 64 hexadecimal digits. While it is being changed there are two: a node proves that it knows the
-//! first, and takes either from others, so that machines may restart one after the other. The cluster keeps its id all the
-//! while; it was made of the first secret of all, and is written beside the later ones.
+//! Normally it is one string of 64 hexadecimal digits. During a rotation there are two: a member authenticates with the first
+//! and accepts either, so that machines can restart one at a time. The cluster ID is derived from the original secret and is
+//! stored with later ones, so it never changes.
 
 use crate::id::ClusterId;
 use std::fmt;

@@ -22,7 +22,7 @@ impl Secret {
         Self(text.into())
     }
 
-    /// The text, for those who must send it.
+    /// The secret in plain text.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -85,7 +85,7 @@ pub struct StorageConfig {
 pub struct StorageAdmin {
     /// The address; none: no such port.
     pub api_bind_addr: Option<String>,
-    /// Who may read `/metrics`.
+    /// The bearer token for `/metrics`.
     metrics_token: Option<Secret>,
     /// A file that holds it.
     metrics_token_file: Option<PathBuf>,

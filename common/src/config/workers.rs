@@ -1,4 +1,4 @@
-//! How long a storage node's background work waits, and how much it may take: the section `[workers]`.
+//! The `[workers]` section: delays and resource limits of a storage node's background work.
 
 use super::check::Check;
 use super::size::{de_duration, de_option_size, de_size, format_duration};

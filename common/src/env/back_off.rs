@@ -1,4 +1,4 @@
-//! How long to wait before something is tried again.
+//! Exponential backoff with jitter, for retries.
 
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ impl BackOff {
         self.first.saturating_mul(1 << failures.saturating_sub(1).min(20)).min(self.longest)
     }
 
-    /// The same, up to a quarter less by the number that was drawn, so that those who began together spread out.
+    /// The delay, randomly shortened by up to a quarter, so that simultaneous retries spread out.
     pub fn spread(self, failures: u32, random: u64) -> Duration {
         self.wait(failures).mul_f64(1.0 - (random % 256) as f64 / 1024.0)
     }
 
-    /// Anything below the wait, by the number that was drawn: for those who got in each other's way.
+    /// A random duration below the delay (full jitter), for writers that conflicted.
     pub fn random(self, failures: u32, random: u64) -> Duration {
         let most = u64::try_from(self.wait(failures).as_micros()).unwrap_or(u64::MAX);
         Duration::from_micros(random % most.max(1))

@@ -1,4 +1,4 @@
-//! The network as the operating system has it: TCP, and sockets within this machine.
+//! The real network: TCP and local Unix sockets.
 
 use super::net::{Accepted, BoxStream, Listener, Net};
 use async_trait::async_trait;

@@ -1,7 +1,7 @@
 //! A dotted version vector set: the concurrent values of one key, and what is known to be superseded.
 //!
 //! Of each writer: everything up to a time is superseded ([`WriterState::up_to`]), and the values above it are there, each
-//! with its dot's time. Who is shown a dot of a writer is shown all earlier ones of that writer that are still there (how that
+//! with its dot's time. A reader that sees a dot of a writer sees all earlier ones of that writer that are still there (how that
 //! is ensured: `proto::k2v::dots`), so a context needs one time per writer.
 //!
 //! Writers that have no value left are remembered so that what was superseded stays so wherever it turns up, up to

@@ -4,7 +4,7 @@
 //! Consistent Stores* (DAIS 2014). Pure: no clock, no randomness, no I/O. Why writers are processes and not nodes, and
 //! why items can be collected: `common/docs/k2v-causality.md`.
 //!
-//! In short, for who builds on it:
+//! The main types:
 //! - [`Item`] is what one key holds: [`Item::values`] (distinct, `None` is a deletion), [`Item::context`] (for the token),
 //!   [`Item::is_tombstone`], [`Item::is_newer_than`] (for PollItem).
 //! - [`Context`] is what a client has seen of an item: [`Context::to_token`] and [`Context::from_token`] (a damaged token
@@ -27,8 +27,8 @@ pub use range::{KeyRange, RangeError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Who made a dot: one run of a gateway's process (or, for gateways of release 0.1, of a storage node's), by a random number.
-/// Never the same after a restart, so that who lost its memory cannot make a dot twice.
+/// The writer of a dot: a random ID for one run of a gateway process (of a storage node, for gateways of release 0.1). It
+/// changes at every restart, so a writer that lost its state cannot issue a dot twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct WriterId(pub u64);
 

@@ -30,8 +30,8 @@ pub struct Layout {
     pub assignment: Vec<Vec<u16>>,
     /// Bytes that every partition may take before some node is full.
     pub partition_size: u64,
-    /// Drawn at random by whoever applies it, so that of two who apply the same at once only one finds that the
-    /// layout in force is theirs; 0 until then.
+    /// A random ID of the apply request, so that only one of two identical concurrent requests reports success. 0 until
+    /// applied.
     pub applied_by: u64,
 }
 

@@ -76,7 +76,7 @@ pub struct NodeStatistics {
 }
 
 impl Explanation {
-    /// Explains `layout`, computed from `problem`; `held` is who had each partition before.
+    /// Explains `layout`, computed from `problem`. `held` lists the previous nodes of each partition.
     pub(super) fn new(
         layout: &Layout,
         previous: Option<&Layout>,

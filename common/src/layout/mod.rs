@@ -1,8 +1,8 @@
 //! Where data lives: roles of nodes, the table partition → nodes, how it is computed, how one table
 //! follows another, and which nodes make a quorum (`common/docs/design.md`, "Layout").
 //!
-//! Pure: no I/O, no clock, no randomness. Whoever stores a [`LayoutRegister`] makes it durable before
-//! answering; whoever calls nodes asks [`ActiveLayout`] for the sets and a [`Tracker`] when to stop.
+//! Pure: no I/O, no clock, no randomness. A node that stores a [`LayoutRegister`] makes it durable before
+//! answering; a caller of nodes asks [`ActiveLayout`] for the sets and a [`Tracker`] when to stop.
 
 mod active;
 mod assignment;

@@ -70,8 +70,8 @@ fn has_all(acks: &Acks, node: NodeId, version: u64) -> bool {
     acks.get(&node).is_some_and(|progress| progress.synced >= version)
 }
 
-/// Whom the phase under way waits for, and for what, in order of node: for people. Nodes that are down are
-/// listed too, skipped ones are not. Empty when stable.
+/// The nodes that the current phase waits for, and why, sorted by node. Includes nodes that are down, but not skipped ones.
+/// Empty when the layout is stable.
 pub fn waits_for(active: &ActiveLayout, acks: &Acks) -> Vec<Wait> {
     if active.phase == Phase::Stable {
         return Vec::new();

@@ -9,7 +9,7 @@
 //!
 //! The acceptors of an epoch are the storage nodes of the epoch before, which committed layouts name in
 //! the same way to everyone; a majority decides. Before the first layout there are none: there all nodes
-//! of the proposed layout must agree, and whoever meets another proposal on one of its nodes goes through
+//! of the proposed layout must agree, and a proposer that meets another proposal on one of its nodes goes through
 //! both phases with *that* proposal's nodes. So two first layouts that share a node are never both
 //! committed.
 
@@ -19,7 +19,7 @@ use super::quorum::{QuorumState, Tracker};
 use super::register::{AcceptReply, Ballot, PrepareReply};
 use crate::id::NodeId;
 
-/// Who decides an epoch.
+/// The nodes that decide an epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acceptors {
     pub nodes: Vec<NodeId>,
@@ -27,7 +27,7 @@ pub struct Acceptors {
     pub quorum: usize,
 }
 
-/// Who decides the epoch after `committed`, when `proposed` is proposed for it.
+/// The nodes that decide the epoch after `committed`, when `proposed` is proposed for it.
 pub fn acceptors(committed: &ActiveLayout, proposed: &ActiveLayout) -> Acceptors {
     if committed.is_empty() {
         let nodes = proposed.storage_nodes();
@@ -128,7 +128,7 @@ impl Proposer {
         &self.value
     }
 
-    /// Whom to ask in this round.
+    /// The nodes to ask in this round.
     pub fn nodes(&self) -> &[NodeId] {
         &self.acceptors.nodes
     }

@@ -10,7 +10,7 @@
 //! the partitions does. That one has two sources, so its minimum cut is a sum over zones, either for the
 //! units that must spread or for all of them ([`Problem::shortfall`]; the cut for the free units alone is
 //! never the smallest). The largest size is found by bisection over that test, with no flow at all.
-//! Who keeps what is then one minimum-cost flow: a copy costs 1 on a node that does not hold it yet.
+//! The assignment is then one minimum-cost flow: a copy costs 1 on a node that does not hold it yet.
 
 use super::flow::Network;
 use super::role::{Parameters, Role};
@@ -109,8 +109,8 @@ impl Problem {
         (fits > 0).then_some(fits)
     }
 
-    /// Assigns partitions of `size` bytes with the fewest new copies, `held` being who has each partition
-    /// now. None if no assignment exists.
+    /// Assigns partitions of `size` bytes with the fewest new copies. `held` lists the current nodes of each partition. `None`
+    /// if no assignment exists.
     pub(super) fn assign(&self, size: u64, held: &[Vec<u16>]) -> Option<Vec<Vec<u16>>> {
         let (node_count, zone_count) = (self.capacity.len(), self.zones.len());
         let free = self.copies - self.redundancy;

@@ -1,6 +1,6 @@
-//! Which registers hash several streams side by side on this processor.
+//! Selects the SIMD implementation of multi-stream MD5 for this processor.
 //!
-//! They are driven by the processor's own instructions, since what the compiler makes of plain loops is three times slower.
+//! The implementations use intrinsics, because auto-vectorized loops are three times slower.
 
 #[cfg(target_arch = "x86_64")]
 use super::avx::ways;

@@ -1,4 +1,4 @@
-//! From the text of a policy to what it means, and its judgement.
+//! Parses a policy document and evaluates requests against it.
 
 use super::actions::{self, Level};
 use super::condition::Condition;
@@ -24,7 +24,7 @@ pub enum Effect {
     Deny,
 }
 
-/// Whom a statement is about.
+/// The principals that a statement applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principals {
     Everybody,
@@ -59,8 +59,8 @@ impl Policy {
         Self::read(text, Some(bucket))
     }
 
-    /// Reads a policy that narrows what one caller may do, wherever he may: it names nobody. What it says of other services
-    /// means nothing here.
+    /// Parses a session policy, which restricts one caller in all buckets and has no principals. Statements about other
+    /// services have no effect.
     pub fn of_caller(text: &[u8]) -> Result<Self, PolicyError> {
         Self::read(text, None)
     }

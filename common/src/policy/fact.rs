@@ -1,4 +1,4 @@
-//! The keys of conditions: what a policy may ask of a request.
+//! Condition keys: the properties of a request that a policy can test.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! JSON of which nothing is dropped in silence: keys stay in their order, and one that is given twice is an error.
+//! Strict JSON: keys keep their order, and a duplicate key is an error.
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;

@@ -1,7 +1,7 @@
-//! Bucket policies: who may do what, on which objects, under which conditions, in the language that S3 has for it.
+//! Bucket policies and session policies, in S3's policy language.
 //!
-//! A part of the language that is not understood is refused when the policy is put, with its place in the document: one that
-//! was ignored could open a bucket, or lock people out. Pure: no I/O, no clock; what is known of a request is asked of [`Facts`].
+//! An unsupported element is refused when the policy is set, with its path in the document, because ignoring it could expose a
+//! bucket or lock users out. Pure: no I/O and no clock. [`Facts`] supplies the values of a request.
 
 mod actions;
 mod compatibility;
@@ -53,10 +53,10 @@ pub trait Facts {
     }
 }
 
-/// What a caller wants.
+/// The principal, action and resource that a policy is evaluated for.
 #[derive(Clone, Copy)]
 pub struct PolicyQuery<'a> {
-    /// The access key's id; `None` for a caller who signed nothing.
+    /// The access key's ID; `None` for an anonymous caller.
     pub key: Option<&'a str>,
     /// Such as `s3:GetObject`.
     pub action: &'a str,
@@ -64,7 +64,7 @@ pub struct PolicyQuery<'a> {
     pub object: Option<&'a str>,
 }
 
-/// What a policy says to a wish.
+/// The result of evaluating a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,

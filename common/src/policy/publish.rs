@@ -1,4 +1,4 @@
-//! Policies for people who don't want to write JSON: everybody may read, or a key may write new names only.
+//! Generates common policies: public read access, and create-only access for a key.
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

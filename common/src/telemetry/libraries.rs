@@ -1,4 +1,4 @@
-//! What libraries say by the crate `log` becomes lines of our log.
+//! Forwards records that libraries emit through the `log` crate to our log.
 
 use std::sync::OnceLock;
 use tracing::level_filters::LevelFilter;

@@ -90,7 +90,7 @@ fn log_filter(log: &LogConfig, rust_log: Option<String>) -> Result<EnvFilter, Te
         .map_err(|error| TelemetryError::Filter { reason: error.to_string(), filter })
 }
 
-/// Whether spans are sent to a collector: who records much about each request need not, if they are not.
+/// Whether spans are exported. If not, callers can skip recording expensive fields.
 pub fn are_traces_on() -> bool {
     TRACES.load(Ordering::Relaxed)
 }

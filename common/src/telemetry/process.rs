@@ -1,4 +1,4 @@
-//! What this process needs. `None` where the system doesn't tell.
+//! Resource usage of this process. `None` where the operating system does not report it.
 
 /// Bytes of memory in use. The second number of this file counts pages of the resident set.
 pub(super) fn resident() -> Option<i64> {

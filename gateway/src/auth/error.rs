@@ -1,6 +1,6 @@
 //! Why a request was not authenticated. Each API maps these to its own codes.
 
-/// Why a request is not from whom it says, or not well-formed enough to tell.
+/// Why authentication failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AuthError {
     /// No signature at all.

@@ -1,8 +1,9 @@
-//! Who sent a request, and is its body what was signed: AWS signature version 4 in headers, in presigned
-//! URLs and in chunked bodies; version 2 unless it is switched off. Shared by S3 and K2V (they differ in the service name).
+//! Authentication: identifies the sender of a request and verifies that the body is the signed one. Supports AWS signature
+//! version 4 in headers, presigned URLs and chunked bodies, and version 2 unless it is disabled. Shared by S3 and K2V, which
+//! differ in the service name.
 //!
-//! Parsing, canonical forms and signing are pure; only [`verify::authenticate`] waits, for the lookup of
-//! the key. Time is the caller's. Nothing of a request is believed before its signature holds.
+//! Parsing, canonical forms and signing are pure; only [`verify::authenticate`] waits, to look up the key. The caller supplies
+//! the time. No part of a request is trusted before its signature is verified.
 
 pub mod canonical;
 pub mod chunked;

@@ -1,4 +1,4 @@
-//! What clients call a port by, if a proxy in front changes that.
+//! The public URL of a port, for when a reverse proxy changes it.
 
 /// The host and the beginning of the path that clients use.
 #[derive(Debug, Clone, PartialEq, Eq)]

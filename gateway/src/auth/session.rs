@@ -1,7 +1,7 @@
-//! Temporary credentials, without a record of them: the session's token says whose they are, until when, and what they are
-//! narrowed to, under a code that only who knows the key's secret can make. Pure.
+//! Stateless temporary credentials. The session token holds the parent key, the expiry and the session policy, authenticated by
+//! a MAC under the key's secret. Pure.
 //!
-//! They end with their time, or with the key.
+//! The credentials stop working when they expire or the key is deleted.
 
 use super::sigv4::{equal, hmac};
 use base64::Engine as _;

@@ -82,12 +82,12 @@ impl KeyLookup for Gateway {
     }
 }
 
-/// Who sent a request, and how its body was signed.
+/// The authenticated sender of a request, and how its body was signed.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// `None`: nobody signed the request.
     pub key: Option<Arc<KeyRow>>,
-    /// With temporary credentials: what they leave him of the key's rights.
+    /// The restrictions of temporary credentials on the key's permissions.
     pub session: Option<Arc<Narrowed>>,
     pub payload: Payload,
     pub proof: Proof,
@@ -130,7 +130,7 @@ pub enum Proof {
     },
     /// In an HTML form.
     Form,
-    /// Nowhere: the operator has proved himself otherwise. He may do everything.
+    /// There is no signature: an operator was authenticated in another way, and has full access.
     Operator,
 }
 
@@ -332,7 +332,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
         (unique(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
     let is_signed = parsed.signed_headers.iter().any(|name| name == "x-amz-content-sha256");
     if !is_signed && in_query.is_some() && in_header.is_some_and(|header| Some(header) != in_query) {
-        // Who holds a link to certain bytes must not bring others.
+        // A URL that was presigned for one body must not accept another.
         let text =
             "The header x-amz-content-sha256 and the X-Amz-Content-Sha256 parameter of the URL differ.";
         return Err(AuthError::MalformedQuery(text.to_owned()));

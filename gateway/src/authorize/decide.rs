@@ -75,7 +75,7 @@ pub(super) fn action_within(
         }
     }
     let is_upload = request.action.name == "s3:PutObject";
-    // As in S3, whom the bucket's ACL lets write may also choose the ACL and the tags of the upload, but not lock it.
+    // As in S3, write permission from the bucket's ACL includes setting the upload's ACL and tags, but not its lock.
     let is_part_of_write = is_upload
         && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
         && access.rules.acl_allows_writes(query.key);

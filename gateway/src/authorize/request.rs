@@ -1,4 +1,4 @@
-//! What is authorized: who asks, for which actions, on which resource, with which condition values.
+//! The input of authorization: the requester, the actions, the resource and the condition values.
 
 use crate::auth::{Caller, Proof};
 use crate::domain::{Right, VersionName};
@@ -19,7 +19,7 @@ pub struct Action {
     pub right: Right,
 }
 
-/// Who sends a request, from where and when: the condition values that don't depend on the operation.
+/// The sender, address and time of a request: the condition values that don't depend on the operation.
 #[derive(Debug, Clone)]
 pub struct Requester {
     pub caller: Caller,
@@ -45,7 +45,7 @@ impl Requester {
         }
     }
 
-    /// A caller of whom only the key is known, for reports.
+    /// A requester with only a key, for access reports.
     pub(super) fn imagined(key: Option<Arc<KeyRow>>) -> Self {
         let caller = Caller { key, ..Caller::anonymous() };
         Self {

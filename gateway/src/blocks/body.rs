@@ -23,7 +23,7 @@ pub enum BodyFault {
     Malformed,
     /// Its trailers are, or are others than were announced.
     BadTrailer,
-    /// Who sends it may not do so any more.
+    /// The sender's permission was revoked during the upload.
     Revoked,
     /// More than was announced or allowed.
     TooLarge,

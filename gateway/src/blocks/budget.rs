@@ -1,8 +1,9 @@
-//! Memory for block data: claimed before it is filled, released when the last user of the bytes is done.
+//! Memory budgets for block data. Memory is claimed before it is filled, and released when the last user of the bytes drops
+//! them.
 //!
-//! A claim travels inside the `Bytes` it pays for ([`hold`]), so that sends which go on in the background, digests
-//! and HTTP's own buffers all count until they let go. Uploads and downloads have a budget each: neither can
-//! starve the other. A client that holds memory and stands still gives it up when others want it ([`Budget::wanted`]).
+//! A claim is attached to the `Bytes` that it covers ([`hold`]), so background sends, digests and HTTP buffers all count.
+//! Uploads and downloads have separate budgets and cannot starve each other. A stalled client loses its memory when other
+//! requests are waiting for it ([`Budget::wanted`]).
 
 use crate::error::DomainError;
 use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
@@ -52,7 +53,7 @@ pub(crate) struct Budget {
     what: &'static str,
 }
 
-/// Somebody who waits for memory, until it is dropped.
+/// Counts as one waiter for memory until it is dropped.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl Drop for Waiting<'_> {

@@ -1,8 +1,8 @@
-//! Digests of a body: MD5 for the ETag, and at most one of S3's extra checksums.
+//! Digests of a body: MD5 for the ETag, and at most one additional S3 checksum.
 //!
-//! MD5 is the slowest work per byte of a PUT (some 570 MB/s for one), so it runs beside hashing and sending: a task feeds
-//! blocks to the blocking pool (small ones it digests itself) in their order, a few blocks behind the body at most. There the
-//! bodies under way are digested together ([`Together`]).
+//! MD5 is the slowest per-byte work of a PUT (about 570 MB/s for one stream), so it runs concurrently with hashing and sending.
+//! A task passes blocks in order to the blocking pool, at most a few blocks behind the body, and digests small ones itself. The
+//! pool digests concurrent uploads together ([`Together`]).
 
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};

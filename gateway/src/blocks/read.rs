@@ -1,11 +1,12 @@
-//! Giving out bytes: the blocks of a range in order, verified, fetched ahead of the client.
+//! Downloads: streams the verified blocks of a range in order, with prefetching.
 //!
-//! Each block is one call to the nearest node that has a good copy, tried at others when missing, damaged or slow,
-//! in the middle of the stream. Of a block of which less than half is wanted only that travels (`common::slice`). Up to
-//! [`GET_BLOCKS_AHEAD`] blocks are fetched by tasks of their own, so that the network works while the client reads. Memory:
-//! the block the client waits for is always claimed for, further ones only while memory is free. Copies: none for a raw
-//! block (the bytes received are given on), one for a compressed one. Allocations: some five a block. A block list in
-//! manifest rows is read chunk by chunk (1 R each GiB).
+//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
+//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Up to
+//! [`GET_BLOCKS_AHEAD`] blocks are prefetched by separate tasks.
+//!
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while some is free. A raw
+//! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
+//! chunks, one round trip per GiB.
 
 use super::Blocks;
 use super::budget::{Claim, hold};

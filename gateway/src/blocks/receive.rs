@@ -1,16 +1,18 @@
-//! Taking in a body: cut in blocks, hash, compress, send, digest; small ones are kept whole for their row.
+//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its
+//! row.
 //!
-//! Copies of a byte: one, from the pieces HTTP gives into the block's buffer (which is the raw envelope already: its
-//! kind byte is put in front); a second one only if the block compresses. Hashing and compressing run in the blocking
-//! pool, digests in a task of their own. Memory: the buffer and room for its compressed form are claimed before a
-//! block is begun; claims travel with the bytes. Bodies known to be small have a budget of their own, so that they
-//! never queue behind large ones. Allocations: two or three a block, and the RPC's.
+//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more if
+//! the block compresses. Hashing and compression run in the blocking pool, digests in a separate task. Memory for the buffer
+//! and its compressed form is claimed before a block is started. Bodies known to be small have their own budget, so they never
+//! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
-//! Round trips: each block one, [`PUT_BLOCKS_IN_FLIGHT`] at once, while the body comes in; so 1 R behind the last
-//! byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are under way.
+//! Each block takes one round trip, and [`PUT_BLOCKS_IN_FLIGHT`] are sent concurrently while the body arrives, so the upload
+//! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
+//! in flight.
 //!
-//! Until its version is committed nothing of this is visible. References are renewed every [`HEARTBEAT`], so that a
-//! slow upload is not taken for an abandoned one; one whose references can't be renewed is given up. An error drops what is under way; what was stored is found by age.
+//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload
+//! is not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in
+//! flight, and garbage collection later removes what was stored.
 
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
@@ -61,13 +63,13 @@ pub(crate) struct Received {
     pub(crate) content: Content,
 }
 
-/// For whom blocks are stored.
+/// The version that the blocks belong to.
 pub(crate) struct Target {
     pub(crate) version: VersionId,
     pub(crate) owner: BlockOwner,
     /// Bodies up to this many bytes are kept whole; 0: never.
     pub(crate) inline_max: usize,
-    /// The caller stores a body of one block himself, together with its row.
+    /// The caller stores a single-block body together with its row.
     pub(crate) whole: bool,
     /// Extra checksum to compute.
     pub(crate) algorithm: Option<ChecksumAlgorithm>,
@@ -106,7 +108,7 @@ struct StallGuard {
 }
 
 impl StallGuard {
-    /// The next piece. Who `holds` memory that others want, and keeps us waiting, is sent away.
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
     async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
         let piece = loop {
             let wanted = async {
@@ -400,7 +402,7 @@ impl<'a> Receiver<'a> {
             digesting.update(&envelope);
             return Ok((digesting.finish(), Content::Inline(envelope)));
         }
-        // Boxed, so that small bodies carry no room for it.
+        // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await
     }
 

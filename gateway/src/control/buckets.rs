@@ -1,11 +1,11 @@
-//! Buckets: what a name means to whom, S3's create, delete and list, and the admin's look at them.
+//! Buckets: name resolution, S3's create, delete and list, and the admin operations.
 //!
-//! A name is resolved through the key's own aliases, then the global alias row, then the bucket's row; all cached
-//! (0 R), read anew before anything is refused (2 R). See `keys` for how long a cached row may serve.
+//! A name is resolved through the key's local aliases, then the global alias row, then the bucket's row. All are cached, and
+//! read again (two round trips) before a request is refused. See `keys` for how long a cached row is used.
 //!
-//! A name is given and taken by a conditional write of its alias row ([`crate::rows::compare_and_set`]): of two who want
-//! it at once one gets it, and the other's bucket is deleted again. Deleting begins with a look at what a bucket holds, so
-//! that is `objects::bucket`'s.
+//! A name is assigned and released by a conditional write of its alias row ([`crate::rows::compare_and_set`]). If two requests
+//! create the same name concurrently, one wins and the other's bucket is deleted. Deleting a bucket first checks its contents,
+//! so it starts in `objects::bucket`.
 
 use super::Control;
 use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket};
@@ -27,7 +27,7 @@ pub(crate) fn no_such_bucket(name: impl ToString) -> DomainError {
 }
 
 impl Control {
-    /// What a name means to a caller, and what he is to that bucket. `fresh`: nothing of it from the cache.
+    /// Resolves a bucket name for a caller, with the caller's permissions. `fresh` bypasses the cache.
     pub async fn bucket_access(
         &self,
         key: Option<&KeyId>,
@@ -50,7 +50,7 @@ impl Control {
         Ok(CallerAccess { bucket, given, rules: self.settings(id).await?.rules()? })
     }
 
-    /// The bucket of a global name, whoever asks. A missing one is read anew.
+    /// Resolves a global name. A name that is not cached is read from a quorum.
     pub async fn resolve(&self, name: &str) -> Result<Arc<Bucket>, DomainError> {
         if let Some(id) = self.alias_target(name, false).await?
             && let Ok(bucket) = self.bucket_of(id, name, false).await
@@ -310,7 +310,7 @@ impl Control {
     }
 }
 
-/// What the owner of `key` is told who wants a name that bucket `id` has.
+/// The error for `key` when it requests a name that bucket `id` already has.
 fn taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
     let name = name.to_owned();
     if key.buckets.get(&id).is_some_and(|p| p.value.owner) {

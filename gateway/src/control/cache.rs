@@ -1,4 +1,4 @@
-//! What a gateway remembers of control records, by age. Losing any of it costs round trips, never correctness.
+//! The cache of control records, with a maximum age. Losing an entry costs round trips, never correctness.
 
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ impl<K: Hash + Eq + Clone, V: Clone> Aged<K, V> {
         Some(entry.value.clone())
     }
 
-    /// The same for who only looks: it does not count as used.
+    /// Like `get`, but does not mark the entry as used.
     pub(crate) fn peek(&self, key: &K) -> Option<V> {
         self.entries.lock().peek(key).map(|entry| entry.value.clone())
     }

@@ -26,7 +26,7 @@ impl Control {
         if let Some(row) = known() {
             return Ok(row);
         }
-        // Strangers may invent ids: only so many are asked for at once.
+        // Unauthenticated clients can send arbitrary IDs, so concurrent lookups are limited.
         let turn = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
         let _turn = turn.map_err(|_| DomainError::Overloaded {
             what: "too many concurrent lookups of unknown access keys",

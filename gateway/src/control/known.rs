@@ -1,4 +1,4 @@
-//! A bucket's settings as a gateway remembers them.
+//! A bucket's cached settings, with the values derived from them.
 
 use crate::access::Rules;
 use crate::control::types::Keeps;
@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug)]
 pub struct Settings {
     pub row: SettingsRow,
-    /// What they say of who may use the bucket, once somebody has asked.
+    /// The access rules, parsed on first use.
     rules: OnceLock<Result<Arc<Rules>, String>>,
     /// Every write asks for it.
     keeps: OnceLock<Keeps>,

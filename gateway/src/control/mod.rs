@@ -1,4 +1,4 @@
-//! What rules access: keys, names and buckets, with a cache in front of them; and quotas.
+//! The control plane: access keys, bucket names, buckets, settings and quotas, with a cache in front of them.
 
 mod buckets;
 pub(crate) mod cache;

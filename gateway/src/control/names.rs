@@ -115,7 +115,7 @@ impl Control {
         Ok(())
     }
 
-    /// Gives a bucket a global name. The alias row is what counts: of those who want a free name one gets it.
+    /// Gives a bucket a global name. The alias row is authoritative: only one of several concurrent requests gets a free name.
     pub async fn add_global_alias(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
         check_name(name)?;
         self.bucket_row(bucket).await?;

@@ -1,18 +1,18 @@
-//! Quotas: the most bytes and the most objects that a bucket may hold.
+//! Quotas: limits on a bucket's bytes and number of objects.
 //!
-//! Objects and K2V items count alike, with the bytes of both. Parts of unfinished uploads don't, but they may take as many
-//! bytes as the quota by themselves, and not more. (Parts stay for some seconds when their upload is completed. That keeps
-//! nobody out who has room: their object counts by then.)
+//! Objects and K2V items count alike. Parts of unfinished uploads are counted separately, against the same byte limit. They
+//! remain for a few seconds after their upload completes, but do not block a write that fits, because their object is counted
+//! by then.
 //!
-//! A write costs no round trip for it while there is room: the gateway remembers what the nodes counted last and adds what
-//! it has admitted since. That is good for an eighth (`usage::SHARE`) of the room that was left; long before, or when it gets old,
-//! it is counted anew beside the requests. Beyond it the write waits for a count, 1 R; so the closer to the limit, the more
-//! often is counted.
+//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has
+//! admitted since. One count covers an eighth (`usage::SHARE`) of the remaining quota, and is refreshed in the background well
+//! before that is used up, or when it gets old. Beyond that share a write waits for a new count, so counts become more frequent
+//! near the limit.
 //!
-//! Nothing is refused but by a count, by quotas, and by what stands where the write goes, all read since the request came.
-//! What does not grow the bucket is never refused. Room is kept for writes under way: who needs just that waits
-//! a little for them to end. So one gateway never goes beyond a quota, but for what the counts of nodes lag behind. Several
-//! do by what the others admit between two counts: each at most an eighth of the room that it saw at its last one.
+//! A write is refused only on a count, quotas and current object that were all read after the request arrived. A write that
+//! does not grow the bucket is never refused. Writes in progress reserve their size; a write that only they block waits briefly
+//! for them to end. A single gateway therefore exceeds a quota only by as much as the nodes' counts lag. Several gateways can
+//! exceed it by what the others admit between two counts: each at most an eighth of the remaining quota that it last saw.
 
 use super::Control;
 use super::types::Bucket;
@@ -36,9 +36,8 @@ fn most(quotas: &Quotas) -> Limits {
 }
 
 impl Control {
-    /// Admits a write that adds `more` if it replaces nothing, and `growth` to what is there now; or refuses it with
-    /// `QuotaExceeded`. What is answered is to be kept until the write has ended.
-    /// 0 R without quotas, or while there is room; see the module's head.
+    /// Admits a write or refuses it with `QuotaExceeded`. `more` is its size if it replaces nothing, and `growth` computes its
+    /// net size. Keep the result until the write has ended. Needs no round trip without quotas, or far from the limit.
     pub(crate) async fn admit<'a>(
         &self,
         bucket: &Bucket,
@@ -98,7 +97,7 @@ impl Control {
         usage.count(turn, (&self.rows.env, &*self.rows.store), row, came).await
     }
 
-    /// Counts beside the request, unless somebody is at it.
+    /// Starts a count in the background, unless one is running.
     fn count_in_background(&self, usage: &Arc<Usage>, row: &BucketRow) {
         let Ok(turn) = usage.counting.clone().try_lock_owned() else { return };
         let (env, store, usage, row) =

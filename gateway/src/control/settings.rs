@@ -1,7 +1,7 @@
-//! Settings of buckets, of whatever kind (`common::schema::setting`): read, written and deleted by one way.
+//! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
-//! A bucket's settings are read along with its row and cached as long. Who asks for a setting itself gets it from a quorum.
-//! A value that some member of the cluster is too old for is refused here, whichever API it came through.
+//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
+//! that some member of the cluster is too old for is refused here, whichever API it came through.
 
 use super::Control;
 use super::known::Settings;
@@ -122,7 +122,7 @@ impl Control {
         self.set_setting(bucket, number, Some(json)).await
     }
 
-    /// Waits until a setting is written here that gives work to do beside requests, but for `most` at the longest.
+    /// Waits at most `most` for this gateway to write a setting that starts background work.
     pub async fn wait_for_work(&self, most: Duration) {
         let _ = tokio::time::timeout(most, self.work_came.notified()).await;
     }

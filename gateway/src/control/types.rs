@@ -58,11 +58,11 @@ impl Bucket {
     }
 }
 
-/// What a caller is to a bucket.
+/// A bucket, with everything that decides one caller's access to it.
 #[derive(Clone, Debug)]
 pub struct CallerAccess {
     pub bucket: Arc<Bucket>,
-    /// The rights of his key.
+    /// The permissions of the caller's key on the bucket.
     pub given: Permissions,
     pub rules: Arc<Rules>,
 }

@@ -1,4 +1,4 @@
-//! What a gateway knows of how full buckets with quotas are: the last count of the nodes, and what was admitted since.
+//! A gateway's estimate of bucket usage, for quotas: the nodes' last count plus the writes admitted since.
 
 use super::types::BucketCounters;
 use crate::error::DomainError;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// A count is good for this part of the room that it found.
+/// One count covers this fraction of the remaining quota.
 const SHARE: i64 = 8;
 /// Objects and items, their bytes, and bytes of parts of unfinished uploads.
 pub(crate) type Amount = [i64; 3];
@@ -33,7 +33,7 @@ pub(crate) fn minus(a: Amount, b: Amount) -> Amount {
     from_fn(|n| a[n].saturating_sub(b[n]))
 }
 
-/// What of `more` is limited, and does not fit beside `have`.
+/// The index of the first limit that adding `more` to `have` would exceed.
 fn beyond(most: &Limits, have: Amount, more: Amount) -> Option<usize> {
     (0..more.len())
         .find(|n| more[*n] > 0 && most[*n].is_some_and(|most| have[*n].saturating_add(more[*n]) > most))
@@ -56,7 +56,7 @@ pub(super) struct Usage {
     pub(super) counting: Arc<Queue<()>>,
 }
 
-/// A write that there is room for, until it has ended.
+/// A write's reservation of quota, held until the write has ended.
 pub(crate) struct Admitted {
     usage: Arc<Usage>,
     more: Amount,
@@ -69,10 +69,10 @@ impl Drop for Admitted {
     }
 }
 
-/// Whether there is room.
+/// Whether a write fits the quota.
 pub(super) enum QuotaCheck {
     Fits(Admitted),
-    /// Only if writes under way come to nothing, or are counted already.
+    /// It fits only if the writes in progress fail or are already counted.
     Undecided(usize, i64),
     Exceeded(usize, i64),
 }

@@ -1,7 +1,7 @@
-//! Bodies: requests as a stream of chunks that stall at most so long, answers as bytes or a stream.
+//! Request bodies as streams with a stall timeout, and response bodies as bytes or streams.
 //!
-//! Nothing is read before the handler polls: so `Expect: 100-continue` is answered only when the body is
-//! wanted, and back-pressure reaches the client. Nothing is buffered here.
+//! Nothing is read before the handler polls, so `Expect: 100-continue` is answered only when the body is needed, and
+//! backpressure reaches the client. Nothing is buffered here.
 
 use super::stall::StallTimer;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Requests to other servers, over the network seam: HTTP/1.1, plain or over TLS, on connections that are kept for the next.
+//! The HTTP/1.1 client for other servers: plain or TLS, over the network seam, with a pool of reusable connections.
 
 use super::body::ResponseBody;
 use super::trust::{self, InvalidCertificates};
@@ -99,7 +99,7 @@ pub struct Client {
     tls: Option<Arc<ClientConfig>>,
 }
 
-/// Trusts whom the machine trusts.
+/// Trusts the system's CA certificates.
 static TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let mut roots = rustls::RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();

@@ -1,13 +1,12 @@
-//! A connection's byte stream under hyper: it ends when it idles or stalls, and closes without losing
-//! the last answer.
+//! A connection's byte stream under hyper: keep-alive (idle), header and stall timeouts, and lingering close.
 //!
-//! - A connection may idle for `idle` behind its last request, whatever is said on it meanwhile (HTTP/2 pings). Then it is
-//!   asked to close. A request's head must come within `head`.
-//! - Who reads an answer too slowly is cut off (`super::stall`).
-//! - A client that waits to be asked for its body (`Expect: 100-continue`) is asked even if the body is empty, which hyper
-//!   doesn't do: some clients else take the next answer on the connection for one to the request before.
-//! - Closing lingers: data that still comes in is read and dropped for a moment, since closing a TCP
-//!   socket with unread data resets it, and the client would lose the error we just sent.
+//! - A keep-alive connection is asked to close `idle` after its last request; HTTP/2 pings do not extend that. Request headers
+//!   must arrive within `head`.
+//! - A client that reads a response too slowly is disconnected (`super::stall`).
+//! - `Expect: 100-continue` is answered even if the body is empty, which hyper does not do. Some clients would otherwise
+//!   attribute the next response to the previous request.
+//! - On close, incoming data is read and discarded for a moment. Closing a TCP socket with unread data resets it, and the
+//!   client would lose the error that was just sent.
 
 use super::stall::StallTimer;
 use hayloft_common::env::BoxStream;

@@ -1,4 +1,4 @@
-//! Proxies in front of a gateway: those that are trusted say for whom they ask, by which name, and whether over TLS.
+//! Trusted reverse proxies: takes the client's address, host name and scheme from their `X-Forwarded-*` headers.
 
 use hayloft_common::network::Network;
 use http::HeaderMap;
@@ -39,7 +39,7 @@ pub(super) fn see_through(proxies: &[Network], parts: &mut Parts, peer: &mut Str
         return;
     }
     let headers = &parts.headers;
-    // Each proxy adds whom it saw. Whoever stands before the last that is trusted may have written what he likes.
+    // Each proxy appends its peer's address. Entries before the last trusted proxy's can be forged.
     for entry in from_right(headers, "x-forwarded-for") {
         let Some(client) = entry.and_then(address) else {
             // A proxy's own address would pass conditions that are meant for the internal network.

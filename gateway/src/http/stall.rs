@@ -1,6 +1,6 @@
-//! How long somebody lets us wait: who sends or takes too little in that time is cut off.
+//! The stall timeout: disconnects a client that sends or reads too little data.
 //!
-//! Only our waiting counts: a client is not blamed for what takes long here.
+//! Only time spent waiting for the client counts, so a slow gateway never causes a disconnect.
 
 use crate::limits::MIN_PROGRESS_BYTES;
 use std::pin::Pin;
@@ -8,14 +8,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// See the module's head.
+/// Expires when the client takes longer than `limit` to transfer [`MIN_PROGRESS_BYTES`].
 pub(super) struct StallTimer {
     limit: Duration,
-    /// Made at the first wait: most bodies never let us.
+    /// Created at the first wait, which most bodies never need.
     sleep: Option<Pin<Box<Sleep>>>,
-    /// Since when we wait now.
+    /// The start of the current wait.
     since: Option<Instant>,
-    /// Waited before, since enough has come.
+    /// Earlier waits since the last reset.
     waited: Duration,
     moved: usize,
 }
@@ -25,7 +25,7 @@ impl StallTimer {
         Self { limit, sleep: None, since: None, waited: Duration::ZERO, moved: 0 }
     }
 
-    /// Bytes came, or went.
+    /// Records transferred bytes.
     pub(super) fn moved(&mut self, bytes: usize) {
         if let Some(since) = self.since.take() {
             self.waited += since.elapsed();
@@ -36,12 +36,12 @@ impl StallTimer {
         }
     }
 
-    /// Nothing is waited for.
+    /// Restarts the timeout.
     pub(super) fn reset(&mut self) {
         (self.since, self.waited, self.moved) = (None, Duration::ZERO, 0);
     }
 
-    /// To be asked while nothing moves. Ready: it has taken too long.
+    /// Poll this while the transfer is blocked. Ready when the timeout has expired.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.limit)));
         if self.since.is_none() {

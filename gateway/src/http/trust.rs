@@ -1,4 +1,4 @@
-//! Trusting another server by certificates that an operator has given: those of a private authority, or the server's own.
+//! Verifies another server with certificates that the operator supplied: a private CA's, or the server's own.
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

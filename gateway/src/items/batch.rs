@@ -131,7 +131,7 @@ impl Items {
         let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGES_AT_ONCE).try_collect().await?;
         for (group, found) in read {
             let found = found.unwrap_or_default();
-            // What there was no room for is answered short.
+            // Searches that did not fit in the response are truncated.
             for index in &group[found.len()..] {
                 pages[*index].next.clone_from(&searches[*index].start);
             }

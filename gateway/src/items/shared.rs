@@ -1,8 +1,8 @@
-//! Polls that wait for the same and have seen the same wait together: one watch at the storage nodes, one read when there
-//! is news.
+//! Coalesces K2V polls. Polls for the same range with the same marker share one watch at the storage nodes, and one read per
+//! change.
 //!
-//! Who joins has looked for itself before, so that it sees what was acknowledged before it began. What a wait brings was
-//! read after that, or is nothing but what the joiner's own look has not found.
+//! A poll does its own read before it joins, so that it sees every write acknowledged before it began. The shared result was
+//! either read after that, or contains only what the poll's own read did not find.
 
 use super::error::{ItemError, ItemResult};
 use crate::blocks::budget::Budget;

@@ -1,4 +1,4 @@
-//! The place of versions among those of their key, found as a listing goes by.
+//! Classifies each version in a listing as current, noncurrent or an expired delete marker.
 
 use crate::domain::VersionEntry;
 

@@ -1,9 +1,9 @@
-//! Removes what has come of age by the rules of its bucket: objects, old versions, delete markers, unfinished uploads. Also takes the
-//! snapshots that are due.
+//! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads. Also takes scheduled
+//! snapshots.
 //!
-//! Once a day, and when the rules change, one gateway goes through each bucket that has rules; a note among the bucket's settings
-//! tells the others. If two go at once they do nothing wrong, only more: everything is removed on the condition that it still
-//! is what it was when it was found, and locks hold here as for anybody. It takes its time (`pace`).
+//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`control::lease`).
+//! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
+//! for any client. The scan is throttled while clients are active.
 
 mod ages;
 mod pace;
@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How often a gateway looks for buckets to go through, unless it is told of one.
+/// How often a gateway checks for buckets that are due, unless a settings change wakes it.
 const POLL_INTERVAL: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals between two rests.
@@ -66,7 +66,7 @@ pub struct Removed {
     pub uploads: u64,
 }
 
-/// Goes through the buckets for as long as the gateway is there. `answered`: what others ask of it.
+/// Runs until the gateway is dropped. Client requests throttle it.
 pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
     // Not all gateways in the same moment.
     let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
@@ -81,7 +81,7 @@ pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
     }
 }
 
-/// Goes through each bucket that is due.
+/// Applies the rules of each bucket that is due.
 pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> Result<(), DomainError> {
     for settings in gateway.control.all_settings().await? {
         let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
@@ -115,7 +115,7 @@ fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
     })
 }
 
-/// What was found, and where it stands among the versions of its key.
+/// A listed version, and its position among the versions of its key.
 type Candidate = (VersionEntry, Position);
 
 /// A round through one bucket.
@@ -218,7 +218,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// False if something keeps it.
+    /// Returns false if the version is locked.
     async fn remove_old(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
         let only = if position == Position::LoneMarker {
             VersionKind::DeleteMarker

@@ -1,4 +1,5 @@
-//! [`Store`] over the real storage nodes: each method one call of `proto::fanout`.
+//! [`Store`] over the real storage nodes. Each method is one call of `proto::fanout`, which implements quorums, retries and
+//! hedging.
 
 use super::items::K2vStore;
 use super::local::Beside;

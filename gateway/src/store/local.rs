@@ -1,8 +1,8 @@
-//! Blocks of a node on the same machine are read from its disk: that spares two copies of every byte, and the hash.
+//! Reads blocks directly from the disk of a storage node on the same machine, which saves two copies of every byte and the
+//! hash.
 //!
-//! The node says in which file the block lies, and its checksum; formats, repair and everything that goes wrong stay its business:
-//! whatever is not as it said, or takes long, is fetched in the ordinary way. A checksum is enough since the node checked the hash
-//! when the block came; between two machines the hash is checked again.
+//! The node supplies the file, the offset and a checksum, and remains responsible for formats and repair. If the read fails or
+//! is slow, the block is fetched by RPC. A checksum is enough because the node verified the hash when it stored the block.
 
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};

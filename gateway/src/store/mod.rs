@@ -34,7 +34,7 @@ pub enum StoreError {
     /// Too few nodes answered. A write may have reached some of them.
     #[error("{0}")]
     Unavailable(String),
-    /// Nodes have no room.
+    /// The storage nodes are out of disk space.
     #[error("{0}")]
     NoSpace(String),
     /// Every copy asked for is missing or damaged.
