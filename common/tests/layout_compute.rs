@@ -244,7 +244,7 @@ fn a_node_of_a_zone_with_more_than_enough_shares_the_load_by_capacity() {
     assert_eq!(stored.iter().sum::<usize>(), 256);
     assert!(stored[0].abs_diff(102) <= 1 && stored[1].abs_diff(102) <= 1, "{stored:?}");
     assert!(
-        explained.lines.iter().any(|line| line.contains("Bounded by zone(s) b, c")),
+        explained.lines.iter().any(|line| line.contains("Limited by zone(s) b, c")),
         "{:#?}",
         explained.lines
     );

@@ -100,9 +100,9 @@ fn limits_are_checked_and_all_problems_are_told_at_once() {
     let told = |line, start: &str| {
         problems.iter().any(|problem| problem.line == Some(line) && problem.text.starts_with(start))
     };
-    assert!(told(1, "`storage_peers`: give at least one"), "{problems:?}");
+    assert!(told(1, "`storage_peers`: at least one"), "{problems:?}");
     assert!(told(2, "`block_size`: 1000 is out of range: it must be from 64KiB to 16MiB"), "{problems:?}");
-    assert!(told(4, "`s3_api.api_bind_addr`: `localhost` is not an address"), "{problems:?}");
+    assert!(told(4, "`s3_api.api_bind_addr`: `localhost` is not a valid listen address"), "{problems:?}");
     assert!(told(5, "`s3_api.tls_cert`: `tls_key` is missing"), "{problems:?}");
     assert!(told(7, "`cache.control_max_age`: 2m is out of range"), "{problems:?}");
 }

@@ -124,15 +124,15 @@ fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
         ),
         (r#""Principal": {"AWS": []}"#, "Statement[0].Principal: at least one principal is required"),
         (r#""Action": "s3:GetObjekt""#, "Statement[0].Action: S3 has no action `s3:GetObjekt`"),
-        (r#""Action": "s3:ListBucket""#, "Statement[0].Resource: an action is about objects"),
-        (r#""Resource": "arn:aws:s3:::photos""#, "Statement[0].Resource: an action is about objects"),
+        (r#""Action": "s3:ListBucket""#, "Statement[0].Resource: an action applies to none"),
+        (r#""Resource": "arn:aws:s3:::photos""#, "Statement[0].Resource: an action applies to none"),
         (r#""Resource": "arn:aws:s3:::videos/*""#, "is not in the bucket `photos`"),
         (r#""Resource": "photos/*""#, "is not an S3 resource"),
         (
             r#""Condition": {"Bool": {"aws:MultiFactorAuthPresent": "true"}}"#,
             "Condition.Bool.aws:MultiFactorAuthPresent",
         ),
-        (r#""Condition": []"#, "Statement[0].Condition: must be an object"),
+        (r#""Condition": []"#, "Statement[0].Condition: must be a JSON object"),
         (r#""NotAction": "s3:GetObject""#, "Statement[0].Action: cannot be combined with `NotAction`"),
         (r#""Until": "tomorrow""#, "Statement[0]: `Until` is not a supported element"),
     ];
@@ -151,7 +151,7 @@ fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
         (format!(r#"{{"Version": "2012", "Statement": [{{{good}}}]}}"#), "Version: `2012` is not supported"),
         (r#"{"Version": "2012-10-17", "Statement": []}"#.to_owned(), "Statement: is empty"),
         (r#"{"Version": "2012-10-17"}"#.to_owned(), "Statement: is missing"),
-        ("[]".to_owned(), "the policy: must be an object"),
+        ("[]".to_owned(), "the policy: must be a JSON object"),
         ("{".to_owned(), "the policy: invalid JSON"),
         (" ".repeat(MAX_POLICY + 1), "longer than 20480 bytes"),
     ] {
