@@ -175,7 +175,7 @@ fn two_listeners_cannot_share_an_address() {
     let text = |addr: &str| {
         format!("{}s3_api.api_bind_addr = '{addr}'\nk2v_api.api_bind_addr = '{addr}'", minimal_gateway())
     };
-    assert!(only(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` listens on [::]:3900 too"));
+    assert!(only(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` also listens on [::]:3900"));
     gateway(&text("127.0.0.1:0")).unwrap();
 }
 
