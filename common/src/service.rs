@@ -1,7 +1,6 @@
-//! What the manager of services that started this process wants to hear, if one did: systemd, or another that sets
-//! `NOTIFY_SOCKET`.
+//! Notifications to the service manager (systemd, or any other that sets `NOTIFY_SOCKET`).
 //!
-//! Nothing here waits: a manager that does not listen must not stop a daemon that works.
+//! Sending never blocks, so an unresponsive manager cannot stall the daemon.
 
 use std::ffi::OsString;
 use std::os::linux::net::SocketAddrExt as _;
@@ -35,7 +34,7 @@ pub fn well() {
 fn tell(message: &str) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = send(&path, message) {
-        tracing::warn!(%error, message, "the manager of services can't be told");
+        tracing::warn!(%error, message, "cannot notify the service manager; check NOTIFY_SOCKET");
     }
 }
 

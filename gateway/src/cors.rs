@@ -1,4 +1,4 @@
-//! Pages of other origins: what a bucket's CORS rules let them do, and the headers by which a browser is told.
+//! CORS: matches cross-origin requests against a bucket's rules and sets the response headers.
 
 use crate::domain::{DomainError, Gateway};
 use crate::http::body::ResponseBody;
@@ -86,8 +86,8 @@ impl Page {
 }
 
 async fn rules(gateway: &Gateway, bucket: &str) -> Result<Option<Cors>, DomainError> {
-    match gateway.control.standing(None, bucket, false).await {
-        Ok(standing) => gateway.control.settings(standing.bucket.id()).await?.get(),
+    match gateway.control.bucket_access(None, bucket, false).await {
+        Ok(access) => gateway.control.settings(access.bucket.id()).await?.get(),
         Err(DomainError::NoSuchBucket { .. }) => Ok(None),
         Err(error) => Err(error),
     }

@@ -12,7 +12,7 @@ pub use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRe
 pub use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 pub(crate) use crate::blocks::digest::{combines, digest};
 pub use crate::control::Control;
-pub(crate) use crate::control::known::TRANSITION_MINIMUM;
+pub(crate) use crate::control::lease::{Lease, LeaseRecord};
 pub use crate::control::tokens::TokenChange;
 pub use crate::control::types::*;
 pub use crate::error::DomainError;
@@ -56,14 +56,14 @@ pub struct Gateway {
     memory: Arc<Memory>,
 }
 
-/// Memory for one XML body, held until it is dropped. See [`Gateway::grow_room`].
-pub struct Room {
+/// Memory for one XML body, held until it is dropped. See [`Gateway::reserve_body_memory`].
+pub struct BodyMemory {
     is_anonymous: bool,
     bytes: usize,
     claims: Vec<Claim>,
 }
 
-impl Room {
+impl BodyMemory {
     pub fn new(is_anonymous: bool) -> Self {
         Self { is_anonymous, bytes: 0, claims: Vec::new() }
     }
@@ -87,7 +87,7 @@ impl Gateway {
     ) -> Arc<Self> {
         let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
         let events = Events::new(env.clone());
-        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.repeat_overtaken));
+        let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
         let control = Control::new(rows.clone(), &config);
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
@@ -100,14 +100,14 @@ impl Gateway {
     pub async fn keep_events(gateway: Weak<Self>) {
         while let Some(gateway) = gateway.upgrade() {
             if let Err(error) = gateway.events.write(&gateway.items).await {
-                tracing::debug!(%error, "events could not be written down; they will be");
+                tracing::debug!(%error, "cannot store events; will retry");
             }
             drop(gateway);
             tokio::time::sleep(EVENTS_INTERVAL).await;
         }
     }
 
-    /// Waits for work that goes on beside requests, for `most` at the longest ([`Control::wait_for_work`]). `None`: the gateway is gone.
+    /// Waits at most `most` for background work ([`Control::wait_for_work`]). `None` if the gateway was dropped.
     pub async fn next_work(gateway: &Weak<Self>, most: Duration) -> Option<Arc<Self>> {
         let control = gateway.upgrade()?.control.clone();
         control.wait_for_work(most).await;
@@ -117,16 +117,20 @@ impl Gateway {
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for what is only announced,
     /// so an idle connection holds none. Small bodies are bounded by the number of requests alone.
-    pub async fn grow_room(&self, room: &mut Room, received: usize) -> Result<(), DomainError> {
-        if received <= room.bytes.max(IN_LINE_BYTES) {
+    pub async fn reserve_body_memory(
+        &self,
+        body_memory: &mut BodyMemory,
+        received: usize,
+    ) -> Result<(), DomainError> {
+        if received <= body_memory.bytes.max(IN_LINE_BYTES) {
             return Ok(());
         }
         let budget =
-            if room.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
+            if body_memory.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
         let bytes = received.next_multiple_of(IN_LINE_BYTES);
         // The text, and the tree that is parsed from it.
-        room.claims.push(budget.claim(3 * (bytes - room.bytes)).await?);
-        room.bytes = bytes;
+        body_memory.claims.push(budget.claim(3 * (bytes - body_memory.bytes)).await?);
+        body_memory.bytes = bytes;
         Ok(())
     }
 

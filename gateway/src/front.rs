@@ -1,8 +1,7 @@
-//! The front door of the ports that clients use: what is done with every request, whatever interface it speaks.
+//! The request pipeline that S3 and K2V share.
 //!
-//! A request goes through fixed steps, each of which can refuse it before the next: its head is taken apart once, the interface
-//! finds the operation, the signature tells who calls, and the interface [authorizes](crate::authorize) and runs the
-//! operation. Whatever is refused on the way, the interface puts in its own form.
+//! Each step can refuse the request: the head is parsed once, the API finds the operation, the signature authenticates the
+//! caller, and the API [authorizes](crate::authorize) and runs the operation. Each API renders errors in its own format.
 
 use crate::auth::{self, AuthConfig, AuthError, Caller, RequestHead, presigned, sigv2};
 use crate::cors::{self, CorsError};
@@ -42,7 +41,7 @@ pub trait Api: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Response<ResponseBody>, Self::Failure>>;
 
     /// The answer to a request that failed.
-    fn answer(&self, failure: Self::Failure, place: Place<'_>) -> Response<ResponseBody>;
+    fn answer(&self, failure: Self::Failure, context: ErrorContext<'_>) -> Response<ResponseBody>;
 }
 
 /// Why a request does not come through the door.
@@ -64,7 +63,7 @@ pub enum FrontError {
 
 /// What an error says about where it happened.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct ErrorContext<'a> {
     /// The path as sent.
     pub path: &'a str,
     pub request_id: &'a str,
@@ -87,7 +86,7 @@ pub struct Head {
     pub headers: HeaderMap,
 }
 
-/// Put into a request's extensions by another port of this gateway, which has made sure who calls. Nobody outside can.
+/// A request extension with a caller that another port of this gateway has authenticated. Clients cannot set it.
 #[derive(Clone)]
 pub(crate) struct Known(pub(crate) Caller);
 
@@ -178,7 +177,7 @@ impl<A: Api> Front<A> {
         method: &Method,
     ) -> Response<ResponseBody> {
         let (region, is_head) = (self.auth.region.as_str(), *method == Method::HEAD);
-        self.api.answer(failure, Place { path, request_id, region, is_head })
+        self.api.answer(failure, ErrorContext { path, request_id, region, is_head })
     }
 }
 

@@ -4,6 +4,7 @@
 
 use hayloft_common::config::{BlockRelay, Compression, GatewayConfig, K2vApiConfig};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLOCKS};
+use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
 /// Blocks of one upload that are on their way to the storage nodes at once.
@@ -19,17 +20,17 @@ pub const DIGEST_QUEUE: usize = 2;
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// Tries of a write that replicas call outdated, each above the newest stamp seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
-/// Longest wait for others at this gateway who write the same row conditionally.
+/// Longest wait for this gateway's other conditional writes of the same row.
 pub const TURN_WAIT: Duration = Duration::from_secs(5);
 /// How long it is asked what became of a conditional write that got too few answers, and how often.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for buffer memory before a request is refused with "slow down".
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
-/// While others wait for buffer memory, an upload that holds some is given so long for the next [`LEAST_BYTES`].
-pub const STANDING_STILL: Duration = Duration::from_secs(2);
-/// What a client has to send in the time allowed: a slow mobile line gives it in a second.
-pub const LEAST_BYTES: usize = 64 << 10;
+/// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
+pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The data that resets a stall timeout. A slow mobile link transfers it in a second.
+pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// Memory for XML bodies that are read whole and for what is parsed from them: of signed requests, of anonymous ones.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
 pub const ANONYMOUS_DOCUMENT_MEMORY: usize = 24 << 20;
@@ -56,8 +57,8 @@ pub const CONTROL_REFRESH_BATCH: usize = 64;
 pub const KEY_LOOKUPS: usize = 32;
 /// A count of what a bucket with quotas holds is made anew after so long, if it is written to.
 pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
-/// Longest wait for writes under way to end before one is refused for want of the room that they take.
-pub const QUOTA_PATIENCE: Duration = Duration::from_secs(2);
+/// Longest wait for writes in progress to release their quota reservations before a write is refused.
+pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What an open upload said of its checksums is remembered for so long.
 pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
 /// Blocks in remembered lists of parts that came through this gateway (36 bytes each; see `objects::complete`).
@@ -100,12 +101,8 @@ pub struct DomainConfig {
     pub control_max_age: Duration,
     /// Index shards of new buckets (a power of two).
     pub index_shards: u16,
-    /// Plain writes of which it can't be found out whether they took effect are done again. False: they fail.
-    pub repeat_overtaken: bool,
-    /// Whether locks are judged here before storage nodes judge them. Always, but in the simulator.
-    pub judges_locks: bool,
-    /// Leave behind what writes had stored that were repeated, or failed: wrong, for the simulator to find.
-    pub leaves_tries: bool,
+    /// Empty except in tests and the simulator.
+    pub planted: PlantedBugs,
     /// Limits of K2V.
     pub k2v: K2vApiConfig,
 }
@@ -121,9 +118,7 @@ impl Default for DomainConfig {
             control_entries: 10_000,
             control_max_age: Duration::from_secs(30),
             index_shards: hayloft_common::limits::DEFAULT_INDEX_SHARDS,
-            repeat_overtaken: true,
-            judges_locks: true,
-            leaves_tries: false,
+            planted: PlantedBugs::default(),
             k2v: K2vApiConfig::default(),
         }
     }

@@ -1,7 +1,7 @@
-//! Temporary credentials, on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity, as clients of AWS ask for them.
+//! STS on the S3 port: AssumeRole, GetSessionToken and GetCallerIdentity.
 //!
-//! A key hands out credentials that may do what it may, or less by a policy of their own; there are no roles. Nothing is kept
-//! ([`crate::auth::session`]).
+//! Temporary credentials have the permissions of the key that requested them, optionally restricted by a session policy. There
+//! are no roles, and nothing is stored ([`crate::auth::session`]).
 
 use crate::auth::session::{self, Credentials, Session};
 use crate::auth::{self, AuthConfig, Caller, Proof, RequestHead};
@@ -32,7 +32,7 @@ const MAX_BODY: usize = 64 << 10;
 const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
 
-/// The handler of the S3 port: S3, and this beside it.
+/// The handler of the S3 port, which serves both S3 and STS.
 pub struct WithSts {
     s3: S3Api,
     gateway: Arc<Gateway>,
@@ -91,7 +91,9 @@ impl WithSts {
         let in_url = parts.uri.query().unwrap_or_default();
         let form =
             String::from_utf8(text).ok().and_then(|text| Query::parse(&format!("{in_url}&{text}")).ok());
-        let form = form.ok_or_else(|| S3Error::new(Code::InvalidRequest, "The body is no form."))?;
+        let form = form.ok_or_else(|| {
+            S3Error::new(Code::InvalidRequest, "The request body is not a valid URL-encoded form.")
+        })?;
         if let Some(name) = form.duplicate() {
             return Err(S3Error::argument(
                 name,
@@ -101,7 +103,10 @@ impl WithSts {
         }
         let ask = Ask { form, key: &key, now_secs, id: &info.id };
         let only_keys = || match session {
-            Some(_) => Err(S3Error::new(Code::AccessDenied, "Temporary credentials can't hand out others.")),
+            Some(_) => Err(S3Error::new(
+                Code::AccessDenied,
+                "Temporary credentials cannot be used to request new credentials. Use an access key.",
+            )),
             None => Ok(()),
         };
         match ask.form.get("Action").unwrap_or_default() {
@@ -171,7 +176,7 @@ impl Ask<'_> {
             return Err(S3Error::new(Code::MalformedPolicy, text));
         }
         if let Some((name, _)) = self.form.iter().find(|(name, _)| name.starts_with("PolicyArns.")) {
-            return Err(S3Error::not_implemented(format_args!("`{name}`: write the policy itself")));
+            return Err(S3Error::not_implemented(format_args!("`{name}` (use an inline `Policy` instead)")));
         }
         let (made, until_secs) = self.credentials(&ROLE, policy.to_owned())?;
         let name = self.form.get("RoleSessionName").unwrap_or("session");

@@ -1,7 +1,7 @@
-//! Websites: buckets by host name, for visitors who know nothing of S3.
+//! Static website hosting: serves buckets by host name.
 //!
-//! A visitor is a stranger with a browser: he gets what the bucket's policy and ACLs let strangers read, found by the rules of the
-//! bucket's website. The ordinary page is one read; only a path without its last slash costs a second.
+//! Requests are anonymous. The bucket's website configuration selects the object, and its policy and ACLs must allow anonymous
+//! reads of it. A page costs one read; a directory path without its trailing slash costs two.
 
 use crate::auth::Caller;
 use crate::authorize::{self, NotAuthorized, Permit, Requester};
@@ -106,14 +106,14 @@ impl Web {
             let text = "The specified method is not allowed against this resource.";
             return Err(S3Error::new(Code::MethodNotAllowed, text));
         }
-        let standing = self.gateway.control.standing(None, bucket, false).await?;
-        let settings = self.gateway.control.settings(standing.bucket.id()).await?;
+        let access = self.gateway.control.bucket_access(None, bucket, false).await?;
+        let settings = self.gateway.control.settings(access.bucket.id()).await?;
         let site = settings.get::<Website>()?.ok_or_else(|| {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
         let requester =
-            Requester::new(Caller::stranger(), &parts.headers, info, self.env.wall_millis() / 1000);
+            Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
         Ok(Visit { gateway: &self.gateway, parts, info, host, bucket, site, requester })
     }
 }

@@ -11,7 +11,7 @@ use crate::layout_store::{LayoutStore, next_incarnation};
 use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
-use crate::node::{Blocks, Control, LastUse, Node, Rows, Sabotage};
+use crate::node::{Blocks, Control, LastUse, Node, Rows};
 use crate::observe::{self, Observer};
 use crate::preflight;
 use crate::serve::Service;
@@ -41,10 +41,11 @@ use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::env::{Env, advise_on_tcp};
-use hayloft_common::file::close_to_strangers;
+use hayloft_common::file::remove_world_access;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::service;
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::Cluster;
@@ -88,8 +89,8 @@ pub struct Parts {
     pub settings: Settings,
     /// Where copies of the metadata go, if it lies in files.
     pub snapshots: Option<Arc<Snapshots>>,
-    /// For the simulator; [`Sabotage::default`] else.
-    pub sabotage: Sabotage,
+    /// Empty except in tests and the simulator.
+    pub planted: PlantedBugs,
 }
 
 /// A running node.
@@ -130,7 +131,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let id = secure.local_id();
     let cluster_id = secret.cluster_id();
     meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
-    if parts.sabotage.promises_not_durable {
+    if parts.planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(&*engine)?;
     }
 
@@ -195,7 +196,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
         membership: membership.clone(),
         layout_store,
         pending_replay,
-        sabotage: parts.sabotage,
+        planted: parts.planted,
     });
     let space = MetadataSpace::new(parts.metadata_disk);
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit));
@@ -203,7 +204,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
     let node =
         Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
-    if parts.sabotage.skip_replay {
+    if parts.planted.has(PlantedBug::SkipRedo) {
         recovery.discard();
     }
     checkpoint::replay(&node, recovery).await?;
@@ -271,7 +272,7 @@ fn wake_with_layout(background: &Arc<Background>) {
 pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     let dir = &config.metadata_dir;
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create metadata_dir {}", dir.display()))?;
-    if let Err(error) = close_to_strangers(dir) {
+    if let Err(error) = remove_world_access(dir) {
         tracing::warn!(dir = %dir.display(), %error, "other users can read the metadata, which includes all secret keys: run `chmod 700` on the directory");
     }
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
@@ -446,7 +447,7 @@ pub async fn run(
         hostname: hostname(),
         settings: config.workers.clone(),
         snapshots: Some(Snapshots::new(config.snapshots_dir(), config.metadata_dir.join(IDENTITY_FILE))),
-        sabotage: Sabotage::default(),
+        planted: PlantedBugs::default(),
         env: env.clone(),
     };
     let running = start(parts).await?;

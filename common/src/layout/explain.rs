@@ -76,7 +76,7 @@ pub struct NodeStatistics {
 }
 
 impl Explanation {
-    /// Explains `layout`, computed from `problem`; `held` is who had each partition before.
+    /// Explains `layout`, computed from `problem`. `held` lists the previous nodes of each partition.
     pub(super) fn new(
         layout: &Layout,
         previous: Option<&Layout>,
@@ -222,15 +222,18 @@ fn lines(layout: &Layout, statistics: &Statistics, problem: &Problem) -> Vec<Str
 fn bound(statistics: &Statistics, problem: &Problem) -> Option<String> {
     let larger = statistics.partition_size.checked_add(1)?;
     let limit = problem.shortfall(larger)?.zone_limit;
-    let room = problem.zone_room(larger);
-    let full: Vec<&str> = (problem.zones.iter().zip(&room))
-        .filter(|&(_, &room)| room < limit)
+    let slots = problem.zone_slots(larger);
+    let full: Vec<&str> = (problem.zones.iter().zip(&slots))
+        .filter(|&(_, &slots)| slots < limit)
         .map(|(name, _)| name.as_str())
         .collect();
     if full.len() == problem.zones.len() {
         return None;
     }
-    Some(format!("Bounded by zone(s) {}: more capacity there makes the cluster larger.", full.join(", ")))
+    Some(format!(
+        "Limited by zone(s) {}: add capacity there to increase the usable capacity.",
+        full.join(", ")
+    ))
 }
 
 fn node_line(

@@ -1,6 +1,6 @@
-//! Which registers hash several streams side by side on this processor.
+//! Selects the SIMD implementation of multi-stream MD5 for this processor.
 //!
-//! They are driven by the processor's own instructions, since what the compiler makes of plain loops is three times slower.
+//! The implementations use intrinsics, because auto-vectorized loops are three times slower.
 
 #[cfg(target_arch = "x86_64")]
 use super::avx::ways;
@@ -24,7 +24,7 @@ static QUICKEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
         let (took, states) = trial(way);
         if states != expected {
             tracing::error!(
-                "vector instructions of this processor give a wrong MD5, and are not used for it"
+                "the SIMD implementation of MD5 failed its self-test on this processor and is disabled"
             );
         }
         (took < plain && states == expected).then_some((took, way))

@@ -1,11 +1,11 @@
-//! From the text of a policy to what it means, and its judgement.
+//! Parses a policy document and evaluates requests against it.
 
 use super::actions::{self, Level};
 use super::condition::Condition;
 use super::evaluation::{Evaluation, MAX_STEPS};
 use super::json::Json;
 use super::pattern::Pattern;
-use super::{ACCOUNT, Facts, PolicyError, Verdict, Wish};
+use super::{ACCOUNT, Facts, PolicyError, PolicyQuery, Verdict};
 
 const VERSION: &str = "2012-10-17";
 const ARN: &str = "arn:aws:s3:::";
@@ -24,7 +24,7 @@ pub enum Effect {
     Deny,
 }
 
-/// Whom a statement is about.
+/// The principals that a statement applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principals {
     Everybody,
@@ -59,8 +59,8 @@ impl Policy {
         Self::read(text, Some(bucket))
     }
 
-    /// Reads a policy that narrows what one caller may do, wherever he may: it names nobody. What it says of other services
-    /// means nothing here.
+    /// Parses a session policy, which restricts one caller in all buckets and has no principals. Statements about other
+    /// services have no effect.
     pub fn of_caller(text: &[u8]) -> Result<Self, PolicyError> {
         Self::read(text, None)
     }
@@ -72,7 +72,7 @@ impl Policy {
         }
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let json =
-            serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("no valid JSON: {e}")))?;
+            serde_json::from_slice(text).map_err(|e| PolicyError::new(top, format!("invalid JSON: {e}")))?;
         let mut fields = Fields::of(json, top)?;
         if let Some(id) = fields.take("Id") {
             one_text(id, "Id")?;
@@ -84,11 +84,11 @@ impl Policy {
             Some(version) => {
                 return Err(PolicyError::new(
                     "Version",
-                    format!("`{version}` is not known; write `{VERSION}`"),
+                    format!("`{version}` is not supported; use `{VERSION}`"),
                 ));
             }
             None if !contains(text, b"${") => {}
-            None => return Err(PolicyError::new("Version", format!("is missing; write `{VERSION}`"))),
+            None => return Err(PolicyError::new("Version", format!("is missing; use `{VERSION}`"))),
         }
         let statements = match fields.take("Statement") {
             None => return Err(PolicyError::new("Statement", "is missing")),
@@ -105,13 +105,13 @@ impl Policy {
     }
 
     /// What it says to a wish. A denial counts more than any permission.
-    pub fn judge(&self, wish: &Wish<'_>, facts: &dyn Facts) -> Verdict {
-        self.judge_in(&self.bucket, wish, facts)
+    pub fn judge(&self, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+        self.judge_in(&self.bucket, query, facts)
     }
 
     /// The same for a session policy, whose caller uses this name for the bucket.
-    pub fn judge_in(&self, bucket: &str, wish: &Wish<'_>, facts: &dyn Facts) -> Verdict {
-        self.evaluate(bucket, wish, &Evaluation::new(facts, MAX_STEPS))
+    pub fn judge_in(&self, bucket: &str, query: &PolicyQuery<'_>, facts: &dyn Facts) -> Verdict {
+        self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
     }
 
     /// The name that the resources of a bucket policy use for its bucket.
@@ -120,11 +120,11 @@ impl Policy {
     }
 
     /// As [`Policy::judge_in`], within a step limit that several evaluations share. Exceeding it is a denial.
-    pub fn evaluate(&self, bucket: &str, wish: &Wish<'_>, request: &Evaluation<'_>) -> Verdict {
+    pub fn evaluate(&self, bucket: &str, query: &PolicyQuery<'_>, request: &Evaluation<'_>) -> Verdict {
         // K2V items are not objects: a statement covers them if it covers the bucket, or all of its objects.
-        let resources = match wish.object {
+        let resources = match query.object {
             Some(object) => vec![format!("{bucket}/{object}")],
-            None if wish.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
+            None if query.action.starts_with(actions::K2V) => vec![bucket.to_owned(), format!("{bucket}/")],
             None => vec![bucket.to_owned()],
         };
         let mut verdict = Verdict::Silent;
@@ -139,7 +139,7 @@ impl Policy {
             };
             // Conditions may cost most, so they come last.
             let applies = (is_denial || verdict == Verdict::Silent)
-                && self.concerns(statement, wish)
+                && self.concerns(statement, query)
                 && statement.resources.has(matches)
                 && statement.conditions.iter().all(holds);
             match statement.effect {
@@ -153,30 +153,30 @@ impl Policy {
     }
 
     /// Whether any statement allows this caller this action, on any resource and under any condition.
-    pub fn could_allow(&self, wish: &Wish<'_>) -> bool {
+    pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         self.statements
             .iter()
-            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, wish))
+            .any(|statement| statement.effect == Effect::Allow && self.concerns(statement, query))
     }
 
     /// Whether a statement is about this caller and this action.
     ///
     /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
     /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
-    pub(super) fn concerns(&self, statement: &Statement, wish: &Wish<'_>) -> bool {
-        if !statement.principals.include(wish.key, statement.effect) {
+    pub(super) fn concerns(&self, statement: &Statement, query: &PolicyQuery<'_>) -> bool {
+        if !statement.principals.include(query.key, statement.effect) {
             return false;
         }
         let listed = &statement.actions;
         let names = |action| listed.has(|pattern| actions::is_named(pattern, action));
-        match (actions::nearest_in_s3(wish.action), statement.effect) {
-            (None, _) => names(wish.action),
-            (Some(nearest), Effect::Deny) => names(wish.action) || (!listed.but && names(nearest)),
+        match (actions::nearest_in_s3(query.action), statement.effect) {
+            (None, _) => names(query.action),
+            (Some(nearest), Effect::Deny) => names(query.action) || (!listed.but && names(nearest)),
             (Some(_), Effect::Allow) => {
                 let is_session = self.bucket.is_empty();
                 let allows = |pattern: &Pattern| {
                     (is_session || pattern.starts_with(actions::K2V))
-                        && actions::is_named(pattern, wish.action)
+                        && actions::is_named(pattern, query.action)
                 };
                 !listed.but && listed.patterns.iter().any(allows)
             }
@@ -234,13 +234,16 @@ impl Principals {
             return Ok(Self::Everybody);
         }
         let Json::Map(kinds) = json else {
-            return Err(PolicyError::new(at, "write `\"*\"` or `{\"AWS\": [\"ID of an access key\", …]}`"));
+            return Err(PolicyError::new(at, "must be `\"*\"` or `{\"AWS\": [\"ID of an access key\", …]}`"));
         };
         let mut keys = Vec::new();
         for (kind, names) in kinds {
             let at = format!("{at}.{kind}");
             if kind != "AWS" && kind != "CanonicalUser" {
-                return Err(PolicyError::new(&at, "there are only access keys here, under `AWS`"));
+                return Err(PolicyError::new(
+                    &at,
+                    "only access keys are supported as principals, under `AWS`",
+                ));
             }
             for name in texts(names, &at)? {
                 if name == "*" {
@@ -248,13 +251,17 @@ impl Principals {
                 }
                 keys.push(key_of(&name).ok_or_else(|| {
                     let what =
-                        "is no access key: write its id, or `arn:aws:iam::000000000000:user/` and its id";
+                        "is not an access key: use the key's ID, or `arn:aws:iam::000000000000:user/` followed by the ID";
                     PolicyError::new(&at, format!("`{name}` {what}"))
                 })?);
                 *names_account |= keys.last().is_some_and(|key| key == ACCOUNT);
             }
         }
-        if keys.is_empty() { Err(PolicyError::new(at, "it names nobody")) } else { Ok(Self::Keys(keys)) }
+        if keys.is_empty() {
+            Err(PolicyError::new(at, "at least one principal is required"))
+        } else {
+            Ok(Self::Keys(keys))
+        }
     }
 }
 
@@ -291,7 +298,9 @@ impl Listed {
             (Some(json), None) => (json, false),
             (None, Some(json)) => (json, true),
             (None, None) => return Err(PolicyError::new(&at, "is missing")),
-            (Some(_), Some(_)) => return Err(PolicyError::new(&at, format!("stands beside `Not{name}`"))),
+            (Some(_), Some(_)) => {
+                return Err(PolicyError::new(&at, format!("cannot be combined with `Not{name}`")));
+            }
         };
         let patterns = texts(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
         if patterns.is_empty() { Err(PolicyError::new(&at, "is empty")) } else { Ok(Self { patterns, but }) }
@@ -320,12 +329,20 @@ impl Statement {
                 match Principals::parse(json, &at, &mut names_account)? {
                     Principals::Keys(keys) if effect == Effect::Deny => Principals::NotKeys(keys),
                     Principals::Keys(_) => {
-                        return Err(PolicyError::new(&at, "with `Allow` it would let in everybody else"));
+                        return Err(PolicyError::new(
+                            &at,
+                            "cannot be used with `Allow`, because it would grant access to everyone else",
+                        ));
                     }
-                    _ => return Err(PolicyError::new(&at, "nobody is left")),
+                    _ => return Err(PolicyError::new(&at, "excludes every principal")),
                 }
             }
-            _ => return Err(PolicyError::new(&format!("{at}.Principal"), "must be there, once")),
+            _ => {
+                return Err(PolicyError::new(
+                    &format!("{at}.Principal"),
+                    "exactly one of `Principal` and `NotPrincipal` is required",
+                ));
+            }
         };
         let actions = Listed::take(&mut fields, "Action", |text, at| {
             let pattern = Pattern::plain(text);
@@ -361,7 +378,7 @@ impl Statement {
     fn check_levels(&self, at: &str, bucket: &str) -> Result<(), PolicyError> {
         for action in &self.actions.patterns {
             if !actions::levels(action).into_iter().any(|level| self.accepts_level(level, bucket)) {
-                let what = "an action is about objects (`bucket/*`) and all resources about buckets, or the other way round";
+                let what = "an action applies to none of the resources: object actions need `bucket/*`, and bucket actions need `bucket`";
                 return Err(PolicyError::new(&format!("{at}.Resource"), what));
             }
         }
@@ -380,7 +397,7 @@ fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, Polic
         return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(wrong);
     };
     let Some(name) = text.strip_prefix(ARN) else {
-        return Err(wrong(format!("is no resource of S3: write `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
+        return Err(wrong(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
     let pattern = Pattern::parse(name, true).map_err(wrong)?;
     if pattern.reaches_into(bucket) || pattern.matches_any_case(bucket) {
@@ -405,7 +422,7 @@ fn conditions(json: Json, at: &str) -> Result<Vec<Condition>, PolicyError> {
 fn map(json: Json, at: &str) -> Result<Vec<(String, Json)>, PolicyError> {
     match json {
         Json::Map(map) => Ok(map),
-        _ => Err(PolicyError::new(at, "must be an object, in braces")),
+        _ => Err(PolicyError::new(at, "must be a JSON object")),
     }
 }
 
@@ -420,7 +437,7 @@ fn texts(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
 fn one_text(json: Json, at: &str) -> Result<String, PolicyError> {
     match json {
         Json::Text(text) | Json::Plain(text) => Ok(text),
-        _ => Err(PolicyError::new(at, "must be a text")),
+        _ => Err(PolicyError::new(at, "must be a string")),
     }
 }
 
@@ -444,7 +461,9 @@ impl Fields {
     fn is_all(&self) -> Result<(), PolicyError> {
         match self.left.first() {
             None => Ok(()),
-            Some((name, _)) => Err(PolicyError::new(&self.at, format!("`{name}` is not known"))),
+            Some((name, _)) => {
+                Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
+            }
         }
     }
 }

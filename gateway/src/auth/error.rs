@@ -1,10 +1,10 @@
 //! Why a request was not authenticated. Each API maps these to its own codes.
 
-/// Why a request is not from whom it says, or not well-formed enough to tell.
+/// Why authentication failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AuthError {
     /// No signature at all.
-    #[error("Access Denied: nobody signed the request. Sign it, or use a presigned URL.")]
+    #[error("Access Denied: the request is not signed. Sign it, or use a presigned URL.")]
     Anonymous,
     /// More than one kind of authentication.
     #[error(

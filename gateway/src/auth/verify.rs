@@ -82,12 +82,12 @@ impl KeyLookup for Gateway {
     }
 }
 
-/// Who sent a request, and how its body was signed.
+/// The authenticated sender of a request, and how its body was signed.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// `None`: nobody signed the request.
     pub key: Option<Arc<KeyRow>>,
-    /// With temporary credentials: what they leave him of the key's rights.
+    /// The restrictions of temporary credentials on the key's permissions.
     pub session: Option<Arc<Narrowed>>,
     pub payload: Payload,
     pub proof: Proof,
@@ -114,7 +114,7 @@ impl SignatureVersion {
 
 impl Caller {
     /// Nobody in particular.
-    pub fn stranger() -> Self {
+    pub fn anonymous() -> Self {
         Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
     }
 }
@@ -130,7 +130,7 @@ pub enum Proof {
     },
     /// In an HTML form.
     Form,
-    /// Nowhere: the operator has proved himself otherwise. He may do everything.
+    /// There is no signature: an operator was authenticated in another way, and has full access.
     Operator,
 }
 
@@ -184,7 +184,7 @@ pub async fn authenticate(
 }
 
 /// A key, what a session leaves of its rights, and that session's secret.
-type Found = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
+type Credentials = (Arc<KeyRow>, Option<Arc<Narrowed>>, Option<String>);
 
 /// The key that an id means; with a security token, the one that the session was made with.
 async fn credentials(
@@ -192,7 +192,7 @@ async fn credentials(
     request: RequestHead<'_>,
     id: &str,
     keys: &dyn KeyLookup,
-) -> Result<Found, AuthError> {
+) -> Result<Credentials, AuthError> {
     let token =
         unique(request.headers, "x-amz-security-token").or_else(|| request.query.get("X-Amz-Security-Token"));
     credentials_of(now_secs, id, token, keys).await
@@ -203,7 +203,7 @@ pub(super) async fn credentials_of(
     id: &str,
     token: Option<&str>,
     keys: &dyn KeyLookup,
-) -> Result<Found, AuthError> {
+) -> Result<Credentials, AuthError> {
     let claimed = match token {
         None => None,
         Some(token) => Some(Claimed::parse(token).ok_or(AuthError::SecurityToken)?),
@@ -280,7 +280,7 @@ fn check_skew(config: &AuthConfig, server_secs: u64, request_secs: u64) -> Resul
 /// Nobody: what such a caller may do is for the bucket to say.
 fn anonymous(headers: &HeaderMap) -> Result<Caller, AuthError> {
     let payload = plain_payload(headers)?.ok_or(AuthError::Anonymous)?;
-    Ok(Caller { payload, ..Caller::stranger() })
+    Ok(Caller { payload, ..Caller::anonymous() })
 }
 
 /// How the body is verified without a version 4 signature. `None`: it has signed chunks, which need one.
@@ -298,12 +298,12 @@ fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
 fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
     let malformed = |text: &str| AuthError::MalformedHeader(text.to_owned());
     let header = unique(request.headers, AUTHORIZATION.as_str())
-        .ok_or_else(|| malformed("it is given more than once, or is not text."))?;
+        .ok_or_else(|| malformed("it is repeated or contains invalid characters."))?;
     let parsed = Authorization::parse(header)?;
     check_scope(config, &parsed.credential, false)?;
     let date_secs = request_date(request.headers).ok_or(AuthError::MissingDate)?;
     if date::amz(date_secs)[..8] != parsed.credential.date {
-        return Err(malformed("the date in the Credential is not the day of the request."));
+        return Err(malformed("the date in the Credential does not match the date of the request."));
     }
     check_skew(config, now_secs, date_secs)?;
     let payload_hash =
@@ -323,7 +323,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
     check_scope(config, &parsed.credential, true)?;
     if date::amz(parsed.date_secs)[..8] != parsed.credential.date {
         return Err(AuthError::MalformedQuery(
-            "Error parsing the X-Amz-Credential parameter; its date is not the day of X-Amz-Date.".to_owned(),
+            "Error parsing the X-Amz-Credential parameter; its date does not match X-Amz-Date.".to_owned(),
         ));
     }
     parsed.check_time(now_secs, config.max_skew_secs)?;
@@ -332,7 +332,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
         (unique(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
     let is_signed = parsed.signed_headers.iter().any(|name| name == "x-amz-content-sha256");
     if !is_signed && in_query.is_some() && in_header.is_some_and(|header| Some(header) != in_query) {
-        // Who holds a link to certain bytes must not bring others.
+        // A URL that was presigned for one body must not accept another.
         let text =
             "The header x-amz-content-sha256 and the X-Amz-Content-Sha256 parameter of the URL differ.";
         return Err(AuthError::MalformedQuery(text.to_owned()));

@@ -6,8 +6,8 @@
 use super::decide::action_within;
 use super::request::{AccessRequest, Action, Requester, Values};
 use crate::access::{Answer, Basis};
-use crate::domain::{Right, Standing};
-use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, Region, Wish, is_listing};
+use crate::domain::{CallerAccess, Right};
+use hayloft_common::policy::{Assumption, Evaluation, Fact, Facts, PolicyQuery, Region, is_listing};
 use hayloft_common::schema::KeyRow;
 use hayloft_proto::admin::{AccessGrant, AccessSource};
 use std::cell::RefCell;
@@ -40,10 +40,10 @@ const OPERATIONS: [&[(&str, Action)]; 4] = [
 ];
 
 /// What a key, or an anonymous caller, could do in a bucket. The ACLs of single objects are not considered.
-pub fn grants(standing: &Standing, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
+pub fn grants(access: &CallerAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant> {
     let mut all = Vec::new();
     for group in OPERATIONS {
-        let mut each = group.iter().map(|(name, action)| Probe::new(standing, key, *action).grants(name));
+        let mut each = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
         let main = each.next().unwrap_or_default();
         let further: Vec<_> =
             each.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
@@ -53,16 +53,16 @@ pub fn grants(standing: &Standing, key: Option<&Arc<KeyRow>>) -> Vec<AccessGrant
 }
 
 /// Whether a key could delete any version permanently.
-pub fn could_delete_versions(standing: &Standing, key: &Arc<KeyRow>) -> bool {
-    !Probe::new(standing, Some(key), DELETE_VERSION).grants("").is_empty()
+pub fn could_delete_versions(access: &CallerAccess, key: &Arc<KeyRow>) -> bool {
+    !Probe::new(access, Some(key), DELETE_VERSION).grants("").is_empty()
 }
 
 /// Whether an object's own ACL could let anonymous callers read it.
-pub fn object_acls_can_publish(standing: &Standing) -> bool {
-    let probe = Probe::new(standing, None, GET);
+pub fn object_acls_can_publish(access: &CallerAccess) -> bool {
+    let probe = Probe::new(access, None, GET);
     let region = Region::everything(GET.name);
     let facts = probe.facts(region.sample.as_deref(), false);
-    probe.ask(&facts, Assumption::BestCase).0 == Answer::AskObject
+    probe.evaluate(&facts, Assumption::BestCase).0 == Answer::CheckObjectAcl
 }
 
 fn covers(wide: &AccessGrant, narrow: &AccessGrant) -> bool {
@@ -86,18 +86,18 @@ fn rank(outcome: Option<&Outcome>) -> Option<(bool, bool)> {
 
 /// One caller and one action.
 struct Probe<'a> {
-    standing: &'a Standing,
+    access: &'a CallerAccess,
     request: AccessRequest,
 }
 
 impl<'a> Probe<'a> {
-    fn new(standing: &'a Standing, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
-        let request = AccessRequest::new(Requester::imagined(key.cloned()), &standing.bucket.name, action);
-        Self { standing, request }
+    fn new(access: &'a CallerAccess, key: Option<&Arc<KeyRow>>, action: Action) -> Self {
+        let request = AccessRequest::new(Requester::imagined(key.cloned()), &access.bucket.name, action);
+        Self { access, request }
     }
 
-    fn wish<'w>(&'w self, object: Option<&'w str>) -> Wish<'w> {
-        Wish { key: self.request.requester.key_id(), action: self.request.action.name, object }
+    fn query<'w>(&'w self, object: Option<&'w str>) -> PolicyQuery<'w> {
+        PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
     }
 
     fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> Imagined<'f> {
@@ -107,7 +107,7 @@ impl<'a> Probe<'a> {
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
         let facts = self.facts(None, false);
         let evaluation = Evaluation::assuming(&facts, Assumption::BestCase);
-        let regions = self.standing.rules.regions(&self.wish(None), &evaluation, MAX_REGIONS);
+        let regions = self.access.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
         let everything = Region::everything(self.request.action.name);
         let mut base = self.outcome(&everything);
         if regions.len() == MAX_REGIONS {
@@ -145,7 +145,7 @@ impl<'a> Probe<'a> {
     fn outcome(&self, region: &Region) -> Option<Outcome> {
         let attempt = |create_only: bool| {
             let facts = self.facts(region.sample.as_deref(), create_only);
-            let allowed = |assumption| match self.ask(&facts, assumption) {
+            let allowed = |assumption| match self.evaluate(&facts, assumption) {
                 (Answer::Yes, basis) => basis,
                 _ => None,
             };
@@ -164,10 +164,10 @@ impl<'a> Probe<'a> {
         attempt(false).or_else(|| (self.request.action == PUT).then(|| attempt(true)).flatten())
     }
 
-    fn ask(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
+    fn evaluate(&self, facts: &Imagined<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
         let action = self.request.action;
         let object = facts.sample.filter(|_| !is_listing(action.name));
-        action_within(self.standing, &self.request, action, object, &Evaluation::assuming(facts, assumption))
+        action_within(self.access, &self.request, action, object, &Evaluation::assuming(facts, assumption))
     }
 }
 

@@ -1,8 +1,8 @@
-//! Digests of a body: MD5 for the ETag, and at most one of S3's extra checksums.
+//! Digests of a body: MD5 for the ETag, and at most one additional S3 checksum.
 //!
-//! MD5 is the slowest work per byte of a PUT (some 570 MB/s for one), so it runs beside hashing and sending: a task feeds
-//! blocks to the blocking pool (small ones it digests itself) in their order, a few blocks behind the body at most. There the
-//! bodies under way are digested together ([`Together`]).
+//! MD5 is the slowest per-byte work of a PUT (about 570 MB/s for one stream), so it runs concurrently with hashing and sending.
+//! A task passes blocks in order to the blocking pool, at most a few blocks behind the body, and digests small ones itself. The
+//! pool digests concurrent uploads together ([`Together`]).
 
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};
@@ -158,7 +158,7 @@ impl Digesting {
     }
 
     /// As [`Digesting::update`] for much, in other threads.
-    async fn update_beside(
+    async fn update_in_pool(
         self,
         env: &Env,
         together: &Arc<Together>,
@@ -215,7 +215,7 @@ impl DigestTask {
                     continue;
                 }
                 let is_due = tokio::time::timeout(DIGEST_GATHER, are_due.wait_for(|due| *due >= taken));
-                match state.update_beside(&env, &together, block, async { drop(is_due.await) }).await {
+                match state.update_in_pool(&env, &together, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,
                 }

@@ -1,11 +1,12 @@
-//! Giving out bytes: the blocks of a range in order, verified, fetched ahead of the client.
+//! Downloads: streams the verified blocks of a range in order, with prefetching.
 //!
-//! Each block is one call to the nearest node that has a good copy, tried at others when missing, damaged or slow,
-//! in the middle of the stream. Of a block of which less than half is wanted only that travels (`common::slice`). Up to
-//! [`GET_BLOCKS_AHEAD`] blocks are fetched by tasks of their own, so that the network works while the client reads. Memory:
-//! the block the client waits for is always claimed for, further ones only while memory is free. Copies: none for a raw
-//! block (the bytes received are given on), one for a compressed one. Allocations: some five a block. A block list in
-//! manifest rows is read chunk by chunk (1 R each GiB).
+//! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
+//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Up to
+//! [`GET_BLOCKS_AHEAD`] blocks are prefetched by separate tasks.
+//!
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while some is free. A raw
+//! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
+//! chunks, one round trip per GiB.
 
 use super::Blocks;
 use super::budget::{Claim, hold};
@@ -55,7 +56,7 @@ impl Fetch {
     async fn wait(mut self) -> Result<Bytes, DomainError> {
         match (&mut self.result).await {
             Ok(block) => block,
-            Err(_) => Err(DomainError::Internal("a block fetch was stopped".into())),
+            Err(_) => Err(DomainError::Internal("a block fetch was cancelled".into())),
         }
     }
 }
@@ -84,7 +85,8 @@ impl Blocks {
             match self.rows.store.get_block(entry.hash, entry.len as usize).await.map_err(DomainError::from) {
                 Ok(plain) if plain.len() == entry.len as usize => return Ok(plain),
                 Ok(_) => {
-                    let detail = format!("block {} has another length than its object says", entry.hash);
+                    let detail =
+                        format!("block {} does not have the length recorded in its object", entry.hash);
                     return Err(DomainError::Damaged { detail });
                 }
                 Err(error) if error.is_retryable() && tries + 1 < FETCH_TRIES => {
@@ -188,7 +190,7 @@ impl Plan {
             }
             if self.chunk >= self.chunks {
                 return Err(DomainError::Damaged {
-                    detail: format!("the block list of version {} ends early", self.version),
+                    detail: format!("the block list of version {} is truncated", self.version),
                 });
             }
             let mut blocks = VecDeque::from(blocks.read_manifest(self.version, self.chunk).await?);
@@ -289,7 +291,7 @@ pub(crate) fn read(
     if let ObjectData::Inline(bytes) = data {
         let range = range.start as usize..(range.end as usize).min(bytes.len());
         let piece = bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
-            detail: format!("version {version} is shorter than its size says"),
+            detail: format!("version {version} is shorter than its recorded size"),
         });
         return stream::once(async move { piece }).boxed();
     }

@@ -1,16 +1,18 @@
-//! Taking in a body: cut in blocks, hash, compress, send, digest; small ones are kept whole for their row.
+//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its
+//! row.
 //!
-//! Copies of a byte: one, from the pieces HTTP gives into the block's buffer (which is the raw envelope already: its
-//! kind byte is put in front); a second one only if the block compresses. Hashing and compressing run in the blocking
-//! pool, digests in a task of their own. Memory: the buffer and room for its compressed form are claimed before a
-//! block is begun; claims travel with the bytes. Bodies known to be small have a budget of their own, so that they
-//! never queue behind large ones. Allocations: two or three a block, and the RPC's.
+//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more if
+//! the block compresses. Hashing and compression run in the blocking pool, digests in a separate task. Memory for the buffer
+//! and its compressed form is claimed before a block is started. Bodies known to be small have their own budget, so they never
+//! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
-//! Round trips: each block one, [`PUT_BLOCKS_IN_FLIGHT`] at once, while the body comes in; so 1 R behind the last
-//! byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are under way.
+//! Each block takes one round trip, and [`PUT_BLOCKS_IN_FLIGHT`] are sent concurrently while the body arrives, so the upload
+//! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
+//! in flight.
 //!
-//! Until its version is committed nothing of this is visible. References are renewed every [`HEARTBEAT`], so that a
-//! slow upload is not taken for an abandoned one; one whose references can't be renewed is given up. An error drops what is under way; what was stored is found by age.
+//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload
+//! is not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in
+//! flight, and garbage collection later removes what was stored.
 
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
@@ -19,7 +21,7 @@ use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
 use super::references::{Referred, not_fresh};
 use crate::error::DomainError;
-use crate::limits::{IN_LINE_BYTES, LEAST_BYTES, PUT_BLOCKS_IN_FLIGHT, STANDING_STILL};
+use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, PUT_BLOCKS_IN_FLIGHT, UPLOAD_STALL_TIMEOUT};
 use crate::rows::moment::Moment;
 use crate::store::{StoreError, row_bytes};
 use bytes::{Buf as _, Bytes};
@@ -61,13 +63,13 @@ pub(crate) struct Received {
     pub(crate) content: Content,
 }
 
-/// For whom blocks are stored.
+/// The version that the blocks belong to.
 pub(crate) struct Target {
     pub(crate) version: VersionId,
     pub(crate) owner: BlockOwner,
     /// Bodies up to this many bytes are kept whole; 0: never.
     pub(crate) inline_max: usize,
-    /// The caller stores a body of one block himself, together with its row.
+    /// The caller stores a single-block body together with its row.
     pub(crate) whole: bool,
     /// Extra checksum to compute.
     pub(crate) algorithm: Option<ChecksumAlgorithm>,
@@ -98,15 +100,15 @@ impl Filling<'_> {
     }
 }
 
-/// How long the client has been waited for since it last sent [`LEAST_BYTES`].
+/// How long the client has been waited for since it last sent [`MIN_PROGRESS_BYTES`].
 #[derive(Default)]
-struct Standing {
+struct StallGuard {
     waited: Duration,
     moved: usize,
 }
 
-impl Standing {
-    /// The next piece. Who `holds` memory that others want, and keeps us waiting, is sent away.
+impl StallGuard {
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
     async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
         let piece = loop {
             let wanted = async {
@@ -120,7 +122,7 @@ impl Standing {
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
                 () = wanted => {
-                    let left = STANDING_STILL.saturating_sub(self.waited + began.elapsed());
+                    let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
                     tokio::time::timeout(left, body.next()).await.ok()
                 }
             };
@@ -128,14 +130,14 @@ impl Standing {
             match piece {
                 Some(piece) => break piece.transpose()?,
                 None if holds.is_some_and(Budget::is_wanted) => {
-                    let what = "the upload stood still while others waited";
+                    let what = "the upload stalled while other requests were waiting for its buffer";
                     return Err(DomainError::Overloaded { what });
                 }
                 None => {}
             }
         };
         self.moved += piece.as_ref().map_or(0, Bytes::len);
-        if self.moved >= LEAST_BYTES {
+        if self.moved >= MIN_PROGRESS_BYTES {
             *self = Self::default();
         }
         Ok(piece)
@@ -168,7 +170,7 @@ impl Sends {
 }
 
 /// Awaits `work` while sends go on; a failed send ends it.
-async fn beside<T>(sends: &mut Sends, work: impl Future<Output = T>) -> Result<T, DomainError> {
+async fn while_sending<T>(sends: &mut Sends, work: impl Future<Output = T>) -> Result<T, DomainError> {
     let mut work = pin!(work);
     loop {
         // Biased: sends are few and each ends once, so they can't keep `work` from its turn.
@@ -189,7 +191,7 @@ struct Receiver<'a> {
     since: Moment,
     /// When to renew them next (of `Env::now`).
     renew_at: Duration,
-    standing: Standing,
+    stall_guard: StallGuard,
 }
 
 /// Takes in a body. `checks.checksum` is compared with the digest of [`Target::algorithm`].
@@ -210,7 +212,7 @@ pub(crate) async fn receive(
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
         renew_at: blocks.rows.env.now() + HEARTBEAT,
-        standing: Standing::default(),
+        stall_guard: StallGuard::default(),
     };
     let mut size = 0u64;
     let mut filling: Option<Filling<'_>> = None;
@@ -241,7 +243,7 @@ pub(crate) async fn receive(
 
 fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
     if announced.is_some_and(|l| size > l) {
-        let reason = format!("the body has more than the {} bytes announced", announced.unwrap_or_default());
+        let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
     if size > MAX_PUT_SIZE {
@@ -285,8 +287,8 @@ impl<'a> Receiver<'a> {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // At its end the time-out still polls the body first: a body that never waits must not put off a renewal.
             if !left.is_zero() {
-                let next = tokio::time::timeout(left, self.standing.next(body, holds));
-                if let Ok(piece) = beside(&mut self.sends, next).await? {
+                let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
+                if let Ok(piece) = while_sending(&mut self.sends, next).await? {
                     return piece;
                 }
             }
@@ -304,7 +306,7 @@ impl<'a> Receiver<'a> {
         let oldest = self.sends.oldest();
         let blocks = self.blocks.clone();
         let renewal = blocks.renew(self.target.version, &self.target.owner, &stored, self.since);
-        let renewed = beside(&mut self.sends, renewal).await??;
+        let renewed = while_sending(&mut self.sends, renewal).await??;
         self.renew_at = blocks.rows.env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
         if let Some(since) = renewed {
             self.since = oldest.map_or(since, |oldest| oldest.min(since));
@@ -321,7 +323,7 @@ impl<'a> Receiver<'a> {
             _ => &self.blocks.memory.uploads,
         };
         let claim = memory.claim(2 * plain);
-        let claim = beside(&mut self.sends, claim).await??;
+        let claim = while_sending(&mut self.sends, claim).await??;
         let capacity = plain + block::OVERHEAD;
         // Without a known length most bodies are small: let it grow.
         let mut envelope =
@@ -353,7 +355,7 @@ impl<'a> Receiver<'a> {
         let digests = self
             .digests
             .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
-        beside(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
+        while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
         let seal = move || {
             let hash = Hash::of(&plain);
@@ -363,7 +365,7 @@ impl<'a> Receiver<'a> {
         let (hash, packed) = if len <= IN_LINE_BYTES {
             seal()
         } else {
-            beside(&mut self.sends, self.blocks.rows.env.run_blocking(seal)).await??
+            while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(seal)).await??
         };
         let envelope = match packed {
             Some(packed) => match claim.split(packed.len()) {
@@ -400,7 +402,7 @@ impl<'a> Receiver<'a> {
             digesting.update(&envelope);
             return Ok((digesting.finish(), Content::Inline(envelope)));
         }
-        // Boxed, so that small bodies carry no room for it.
+        // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await
     }
 
@@ -472,12 +474,12 @@ impl Blocks {
             Ok(_) if age > COMMIT_MAX_AGE => Err(not_fresh()),
             Ok(since) => Ok(Some(since)),
             Err(error) if age > RENEWAL_MAX_AGE || !matches!(error, StoreError::Unavailable(_)) => {
-                tracing::warn!(%error, ?age, "references of an upload under way could not be renewed; given up");
+                tracing::warn!(%error, ?age, "cannot renew the block references of an upload; aborting the upload");
                 Err(not_fresh())
             }
             Err(error) => {
                 // The references last much longer than one beat.
-                tracing::warn!(%error, "references of an upload under way could not be renewed; tried again soon");
+                tracing::warn!(%error, "cannot renew the block references of an upload; will retry");
                 Ok(None)
             }
         }

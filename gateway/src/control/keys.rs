@@ -26,9 +26,11 @@ impl Control {
         if let Some(row) = known() {
             return Ok(row);
         }
-        // Strangers may invent ids: only so many are asked for at once.
+        // Unauthenticated clients can send arbitrary IDs, so concurrent lookups are limited.
         let turn = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
-        let _turn = turn.map_err(|_| DomainError::Overloaded { what: "too many unknown access keys" })?;
+        let _turn = turn.map_err(|_| DomainError::Overloaded {
+            what: "too many concurrent lookups of unknown access keys",
+        })?;
         match known() {
             Some(row) => Ok(row),
             None => self.key_fresh(id).await,
@@ -128,8 +130,8 @@ impl Control {
             if let Some(expires) = change.expires_ms {
                 row.expires_ms = Lww::new(self.rows.clock.above(row.expires_ms.stamp), expires);
             }
-            if let Some(may) = change.create_bucket {
-                row.create_bucket = Lww::new(self.rows.clock.above(row.create_bucket.stamp), may);
+            if let Some(is_allowed) = change.create_bucket {
+                row.create_bucket = Lww::new(self.rows.clock.above(row.create_bucket.stamp), is_allowed);
             }
         })
         .await

@@ -1,24 +1,18 @@
-//! A bucket's settings as a gateway remembers them.
+//! A bucket's cached settings, with the values derived from them.
 
 use crate::access::Rules;
 use crate::control::types::VersioningMode;
 use crate::error::DomainError;
 use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::NO_NULL;
 use hayloft_common::schema::setting::{ObjectLock, Origin, Setting, Snapshots, Versioning, VersioningStatus};
 use std::sync::{Arc, OnceLock};
-
-/// The number of a note among the settings: the [`Settings::versioning_period`] in which the bucket was found empty.
-pub(crate) const NO_NULL: u16 = 10_001;
-
-/// The number of a note among the settings: the `x-amz-transition-default-minimum-object-size` that came with the lifecycle rules,
-/// unless it is the default. It is not a field of theirs, because release 0.2 refuses rules with unknown fields.
-pub(crate) const TRANSITION_MINIMUM: u16 = 10_012;
 
 /// The row, and what was found in it.
 #[derive(Debug)]
 pub struct Settings {
     pub row: SettingsRow,
-    /// What they say of who may use the bucket, once somebody has asked.
+    /// The access rules, parsed on first use.
     rules: OnceLock<Result<Arc<Rules>, String>>,
     /// Every write asks for it.
     versioning: OnceLock<VersioningMode>,
@@ -82,7 +76,7 @@ impl Settings {
         let refuse = |reason| Err(DomainError::BucketState { reason });
         let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
         if is_locked(self) && !is_locked(next) {
-            return refuse("An object lock can't be taken away from a bucket.");
+            return refuse("Object Lock cannot be disabled once it is enabled on a bucket.");
         }
         let versioning = next.get::<Versioning>()?.map(|versioning| versioning.status);
         if versioning == Some(VersioningStatus::Enabled) {
@@ -95,11 +89,11 @@ impl Settings {
             );
         }
         if is_locked(next) {
-            return refuse("A bucket with an object lock keeps versions: its versioning must be enabled.");
+            return refuse("Object Lock requires versioning. Enable versioning on the bucket first.");
         }
         let snapshots = next.get::<Snapshots>()?.unwrap_or_default();
         if !snapshots.snapshots.is_empty() || snapshots.schedule.is_some() {
-            return refuse("Snapshots are made of versions: the bucket's versioning must be enabled.");
+            return refuse("Snapshots require versioning: the bucket's versioning must be enabled.");
         }
         Ok(())
     }

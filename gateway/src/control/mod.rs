@@ -1,9 +1,10 @@
-//! What rules access: keys, names and buckets, with a cache in front of them; and quotas.
+//! The control plane: access keys, bucket names, buckets, settings and quotas, with a cache in front of them.
 
 mod buckets;
 pub(crate) mod cache;
 mod keys;
 pub(crate) mod known;
+pub(crate) mod lease;
 mod names;
 mod quota;
 mod refresh;

@@ -1,7 +1,7 @@
-//! Settings of buckets, of whatever kind (`common::schema::setting`): read, written and deleted by one way.
+//! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
-//! A bucket's settings are read along with its row and cached as long. Who asks for a setting itself gets it from a quorum.
-//! A value that some member of the cluster is too old for is refused here, whichever API it came through.
+//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
+//! that some member of the cluster is too old for is refused here, whichever API it came through.
 
 use super::Control;
 use super::known::Settings;
@@ -12,6 +12,7 @@ use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{self, Lifecycle, Origin, Setting};
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
+use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,7 +111,18 @@ impl Control {
         Ok(())
     }
 
-    /// Waits until a setting is written here that gives work to do beside requests, but for `most` at the longest.
+    /// Writes a value as JSON, without the validation that a user's setting gets. 2 R.
+    pub(crate) async fn set_record(
+        &self,
+        bucket: BucketId,
+        number: u16,
+        record: &(impl Serialize + Sync),
+    ) -> Result<(), DomainError> {
+        let json = serde_json::to_vec(record).map_err(|e| DomainError::Internal(e.to_string()))?;
+        self.set_setting(bucket, number, Some(json)).await
+    }
+
+    /// Waits at most `most` for this gateway to write a setting that starts background work.
     pub async fn wait_for_work(&self, most: Duration) {
         let _ = tokio::time::timeout(most, self.work_came.notified()).await;
     }
@@ -125,7 +137,7 @@ impl Control {
             if changed.count() > 0 { self.rows.write_merge(&settings).await } else { Ok(()) }
         };
         if let Err(error) = discard.await {
-            tracing::warn!(%bucket, %error, "the settings of a deleted bucket could not be deleted");
+            tracing::warn!(%bucket, %error, "cannot delete the settings of a deleted bucket; they remain stored");
         }
         self.settings.remove(&bucket);
     }

@@ -1,4 +1,4 @@
-//! What a gateway knows of how full buckets with quotas are: the last count of the nodes, and what was admitted since.
+//! A gateway's estimate of bucket usage, for quotas: the nodes' last count plus the writes admitted since.
 
 use super::types::BucketCounters;
 use crate::error::DomainError;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
 
-/// A count is good for this part of the room that it found.
+/// One count covers this fraction of the remaining quota.
 const SHARE: i64 = 8;
 /// Objects and items, their bytes, and bytes of parts of unfinished uploads.
 pub(crate) type Amount = [i64; 3];
@@ -33,7 +33,7 @@ pub(crate) fn minus(a: Amount, b: Amount) -> Amount {
     from_fn(|n| a[n].saturating_sub(b[n]))
 }
 
-/// What of `more` is limited, and does not fit beside `have`.
+/// The index of the first limit that adding `more` to `have` would exceed.
 fn beyond(most: &Limits, have: Amount, more: Amount) -> Option<usize> {
     (0..more.len())
         .find(|n| more[*n] > 0 && most[*n].is_some_and(|most| have[*n].saturating_add(more[*n]) > most))
@@ -56,7 +56,7 @@ pub(super) struct Usage {
     pub(super) counting: Arc<Queue<()>>,
 }
 
-/// A write that there is room for, until it has ended.
+/// A write's reservation of quota, held until the write has ended.
 pub(crate) struct Admitted {
     usage: Arc<Usage>,
     more: Amount,
@@ -69,12 +69,12 @@ impl Drop for Admitted {
     }
 }
 
-/// Whether there is room.
-pub(super) enum Room {
-    There(Admitted),
-    /// Only if writes under way come to nothing, or are counted already.
-    Doubtful(usize, i64),
-    Lacking(usize, i64),
+/// Whether a write fits the quota.
+pub(super) enum QuotaCheck {
+    Fits(Admitted),
+    /// It fits only if the writes in progress fail or are already counted.
+    Undecided(usize, i64),
+    Exceeded(usize, i64),
 }
 
 impl Usage {
@@ -95,24 +95,24 @@ impl Usage {
         let (began, counted) = numbers.counted?;
         let since = plus(numbers.since, more);
         let is_within = |share: i64| {
-            let room = minus(from_fn(|n| most[n].unwrap_or(i64::MAX)), counted);
-            (0..more.len()).all(|n| more[n] <= 0 || since[n].saturating_mul(share) <= room[n])
+            let remaining = minus(from_fn(|n| most[n].unwrap_or(i64::MAX)), counted);
+            (0..more.len()).all(|n| more[n] <= 0 || since[n].saturating_mul(share) <= remaining[n])
         };
         let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * SHARE);
         is_within(SHARE).then(|| (self.admit(&mut numbers, more), is_due))
     }
 
     /// Judges by a count made just now.
-    pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> Room {
+    pub(super) fn judge(self: &Arc<Self>, most: &Limits, more: Amount) -> QuotaCheck {
         let mut numbers = self.numbers.lock();
         let counted = numbers.counted.map(|(_, counted)| counted).unwrap_or_default();
         let with_others = plus(counted, numbers.since);
         if let Some(n) = beyond(most, counted, more) {
-            Room::Lacking(n, counted[n])
+            QuotaCheck::Exceeded(n, counted[n])
         } else if let Some(n) = beyond(most, with_others, more) {
-            Room::Doubtful(n, with_others[n])
+            QuotaCheck::Undecided(n, with_others[n])
         } else {
-            Room::There(self.admit(&mut numbers, more))
+            QuotaCheck::Fits(self.admit(&mut numbers, more))
         }
     }
 

@@ -1,9 +1,9 @@
-//! Bodies: requests as a stream of chunks that stall at most so long, answers as bytes or a stream.
+//! Request bodies as streams with a stall timeout, and response bodies as bytes or streams.
 //!
-//! Nothing is read before the handler polls: so `Expect: 100-continue` is answered only when the body is
-//! wanted, and back-pressure reaches the client. Nothing is buffered here.
+//! Nothing is read before the handler polls, so `Expect: 100-continue` is answered only when the body is needed, and
+//! backpressure reaches the client. Nothing is buffered here.
 
-use super::pace::Pace;
+use super::stall::StallTimer;
 use bytes::Bytes;
 use futures::Stream;
 use futures::stream::BoxStream;
@@ -19,9 +19,9 @@ use std::time::Duration;
 /// Why a request's body can't be read on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("too little data came in {0} s")]
+    #[error("the client sent too little data in {0} s")]
     Stalled(u64),
-    #[error("the client broke off: {0}")]
+    #[error("the client aborted the request: {0}")]
     Broken(String),
 }
 
@@ -50,14 +50,14 @@ impl ReadToEnd {
 pub fn incoming(body: Incoming, stall: Duration) -> (RequestBody, ReadToEnd) {
     let ended = ReadToEnd::default();
     ended.note(body.is_end_stream());
-    (Box::pin(IncomingStream { body, ended: ended.clone(), stall, pace: Pace::new(stall) }), ended)
+    (Box::pin(IncomingStream { body, ended: ended.clone(), stall, timer: StallTimer::new(stall) }), ended)
 }
 
 struct IncomingStream {
     body: Incoming,
     ended: ReadToEnd,
     stall: Duration,
-    pace: Pace,
+    timer: StallTimer,
 }
 
 impl Stream for IncomingStream {
@@ -75,7 +75,7 @@ impl Stream for IncomingStream {
                         }
                         Some(Ok(frame)) => match frame.into_data() {
                             Ok(data) if !data.is_empty() => {
-                                self.pace.moved(data.len());
+                                self.timer.moved(data.len());
                                 self.ended.0.1.fetch_add(data.len() as u64, Ordering::Relaxed);
                                 return Poll::Ready(Some(Ok(data)));
                             }
@@ -85,7 +85,7 @@ impl Stream for IncomingStream {
                     }
                 }
                 Poll::Pending => {
-                    ready!(self.pace.poll(cx));
+                    ready!(self.timer.poll(cx));
                     return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
                 }
             }
@@ -153,7 +153,7 @@ impl Body for ResponseBody {
                     if let Some(left) = left {
                         let Some(rest) = left.checked_sub(bytes.len() as u64) else {
                             return Poll::Ready(Some(Err(io::Error::other(
-                                "the answer is longer than announced",
+                                "the response body is longer than its Content-Length",
                             ))));
                         };
                         *left = rest;
@@ -161,9 +161,9 @@ impl Body for ResponseBody {
                     Poll::Ready(Some(Ok(Frame::data(bytes))))
                 }
                 Some(Err(error)) => Poll::Ready(Some(Err(error))),
-                None if left.is_some_and(|l| l > 0) => {
-                    Poll::Ready(Some(Err(io::Error::other("the answer ended before its announced length"))))
-                }
+                None if left.is_some_and(|l| l > 0) => Poll::Ready(Some(Err(io::Error::other(
+                    "the response body is shorter than its Content-Length",
+                )))),
                 None => Poll::Ready(None),
             },
         }

@@ -1,15 +1,14 @@
-//! A connection's byte stream under hyper: it ends when it idles or stalls, and closes without losing
-//! the last answer.
+//! A connection's byte stream under hyper: keep-alive (idle), header and stall timeouts, and lingering close.
 //!
-//! - A connection may idle for `idle` behind its last request, whatever is said on it meanwhile (HTTP/2 pings). Then it is
-//!   asked to close. A request's head must come within `head`.
-//! - Who reads an answer too slowly is cut off (`super::pace`).
-//! - A client that waits to be asked for its body (`Expect: 100-continue`) is asked even if the body is empty, which hyper
-//!   doesn't do: some clients else take the next answer on the connection for one to the request before.
-//! - Closing lingers: data that still comes in is read and dropped for a moment, since closing a TCP
-//!   socket with unread data resets it, and the client would lose the error we just sent.
+//! - A keep-alive connection is asked to close `idle` after its last request; HTTP/2 pings do not extend that. Request headers
+//!   must arrive within `head`.
+//! - A client that reads a response too slowly is disconnected (`super::stall`).
+//! - `Expect: 100-continue` is answered even if the body is empty, which hyper does not do. Some clients would otherwise
+//!   attribute the next response to the previous request.
+//! - On close, incoming data is read and discarded for a moment. Closing a TCP socket with unread data resets it, and the
+//!   client would lose the error that was just sent.
 
-use super::pace::Pace;
+use super::stall::StallTimer;
 use hayloft_common::env::BoxStream;
 use std::io;
 use std::pin::Pin;
@@ -18,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -45,13 +45,15 @@ pub struct Activity {
     writing: AtomicBool,
     /// [`CONTINUE`] is to go before the next answer.
     owes_continue: AtomicBool,
+    /// Wakes the connection limiter, which may be waiting for a connection that it can evict.
+    on_idle: Arc<Notify>,
 }
 
 /// One request under way; ends when dropped.
 pub struct Active(Arc<Activity>);
 
-impl Default for Activity {
-    fn default() -> Self {
+impl Activity {
+    pub(super) fn new(on_idle: Arc<Notify>) -> Self {
         Self {
             requests: AtomicUsize::new(0),
             begun: AtomicUsize::new(0),
@@ -60,11 +62,10 @@ impl Default for Activity {
             closing: CancellationToken::new(),
             writing: AtomicBool::new(false),
             owes_continue: AtomicBool::new(false),
+            on_idle,
         }
     }
-}
 
-impl Activity {
     /// Marks the start of a request.
     pub fn begin(self: &Arc<Self>) -> Active {
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -93,7 +94,10 @@ impl Activity {
 impl Drop for Active {
     fn drop(&mut self) {
         self.0.ended.store(self.0.opened.elapsed().as_millis() as u64, Ordering::Relaxed);
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
+        if self.0.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
+            // Takes no lock unless the limiter is waiting.
+            self.0.on_idle.notify_one();
+        }
     }
 }
 
@@ -150,7 +154,7 @@ pub struct ConnectionIo {
     begun: usize,
     /// HTTP/2 has no heads to wait for; its connections begin with `PRI`.
     greeting: usize,
-    writing: Pace,
+    writing: StallTimer,
     linger: Watchdog,
     swallowed: usize,
     /// What is left of a [`CONTINUE`] under way.
@@ -167,7 +171,7 @@ impl ConnectionIo {
             head: Watchdog::new(limits.head),
             begun: 0,
             greeting: 0,
-            writing: Pace::new(limits.stall),
+            writing: StallTimer::new(limits.stall),
             linger: Watchdog::new(LINGER),
             swallowed: 0,
             interim: &[],
@@ -192,7 +196,7 @@ impl ConnectionIo {
             return result;
         }
         ready!(self.writing.poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its answer")))
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client reads the response too slowly")))
     }
 
     /// Writes what goes before the answer.
@@ -238,7 +242,7 @@ impl AsyncRead for ConnectionIo {
         }
         if this.head.armed && !this.is_http_2() {
             ready!(this.head.poll(cx));
-            let text = "the head of a request did not come in time";
+            let text = "timed out waiting for the request headers";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
         if this.idling.poll(cx).is_ready() {
@@ -281,7 +285,7 @@ impl AsyncWrite for ConnectionIo {
         this.activity.writing.store(false, Ordering::Relaxed);
         let result = Pin::new(&mut this.inner).poll_flush(cx);
         ready!(this.watch_write(cx, result))?;
-        this.writing.rest();
+        this.writing.reset();
         Poll::Ready(Ok(()))
     }
 
@@ -318,7 +322,7 @@ mod tests {
 
     fn pair() -> (ConnectionIo, tokio::io::DuplexStream, Arc<Activity>) {
         let (ours, theirs) = tokio::io::duplex(64);
-        let activity = Arc::new(Activity::default());
+        let activity = Arc::new(Activity::new(Arc::default()));
         let limits = Limits { idle: IDLE, head: HEAD, stall: STALL };
         (ConnectionIo::new(Box::new(ours), Arc::clone(&activity), limits), theirs, activity)
     }

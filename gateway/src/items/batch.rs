@@ -32,10 +32,10 @@ impl K2vSearch {
             return Ok(());
         }
         if self.start.is_none() {
-            return Err(invalid("with `singleItem`, `start` is the item's sort key and must be given"));
+            return Err(invalid("with `singleItem`, `start` is the item's sort key and is required"));
         }
         if self.prefix.is_some() || self.end.is_some() || self.limit.is_some() || self.reverse {
-            return Err(invalid("with `singleItem`, `prefix`, `end`, `limit` and `reverse` can't be given"));
+            return Err(invalid("with `singleItem`, `prefix`, `end`, `limit` and `reverse` are not allowed"));
         }
         Ok(())
     }
@@ -68,7 +68,7 @@ impl Items {
         if items.is_empty() {
             return Ok(());
         }
-        let _room = self.admit(bucket, &items).await?;
+        let _quota = self.admit(bucket, &items).await?;
         let total = items.len();
         self.store().insert(bucket.id(), items).await.map_err(of_total(total))
     }
@@ -131,7 +131,7 @@ impl Items {
         let read: Vec<_> = stream::iter(reads).buffered(K2V_RANGES_AT_ONCE).try_collect().await?;
         for (group, found) in read {
             let found = found.unwrap_or_default();
-            // What there was no room for is answered short.
+            // Searches that did not fit in the response are truncated.
             for index in &group[found.len()..] {
                 pages[*index].next.clone_from(&searches[*index].start);
             }

@@ -1,9 +1,9 @@
-//! Removes what has come of age by the rules of its bucket: objects, old versions, delete markers, unfinished uploads. Also takes the
-//! snapshots that are due.
+//! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads. Also takes scheduled
+//! snapshots.
 //!
-//! Once a day, and when the rules change, one gateway goes through each bucket that has rules; a note among the bucket's settings
-//! tells the others. If two go at once they do nothing wrong, only more: everything is removed on the condition that it still
-//! is what it was when it was found, and locks hold here as for anybody. It takes its time (`pace`).
+//! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`control::lease`).
+//! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
+//! for any client. The scan is throttled while clients are active.
 
 mod ages;
 mod pace;
@@ -11,41 +11,50 @@ mod pace;
 pub use pace::Answered;
 
 use crate::domain::{
-    Bucket, DomainError, Gateway, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart,
-    VersionEntry, VersionKind, VersionStart,
+    Bucket, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, UploadEntry,
+    UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart,
 };
-use ages::{Ages, Place};
+use ages::{Ages, Position};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
+use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
 use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
 use pace::Pace;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Names the note among a bucket's settings. No setting has such a number.
-const NOTE: u16 = 10_000;
-/// How often a gateway looks for buckets to go through, unless it is told of one.
-const INTERVAL: Duration = Duration::from_mins(10);
-/// A round of which nothing was heard for so long is begun again.
-const GIVEN_UP_MS: u64 = 60 * 60 * 1000;
-/// How often who goes through a bucket says so.
-const SIGN_OF_LIFE_MS: u64 = GIVEN_UP_MS / 4;
+/// How often a gateway checks for buckets that are due, unless a settings change wakes it.
+const POLL_INTERVAL: Duration = Duration::from_mins(10);
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals between two rests.
-const STRETCH: usize = 50;
+const BATCH_SIZE: usize = 50;
 
-/// What was done of a bucket, and by which rules.
+/// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Note {
+struct RoundRecord {
+    /// Days since the Unix epoch.
     day: u64,
-    /// Their hash.
+    /// The hash of the rules that the round applies.
     rules: String,
     seen_ms: u64,
     done: bool,
+}
+
+impl LeaseRecord for RoundRecord {
+    const TTL: Duration = Duration::from_hours(1);
+    const RENEW_INTERVAL: Duration = Duration::from_mins(15);
+
+    fn renewed_ms(&self) -> u64 {
+        self.seen_ms
+    }
+
+    fn set_renewed_ms(&mut self, now_ms: u64) {
+        self.seen_ms = now_ms;
+    }
 }
 
 /// What a round has removed.
@@ -56,57 +65,57 @@ pub struct Removed {
     pub uploads: u64,
 }
 
-/// Goes through the buckets for as long as the gateway is there. `answered`: what others ask of it.
+/// Runs until the gateway is dropped. Client requests throttle it.
 pub async fn watch(gateway: Weak<Gateway>, env: Env, answered: Answered) {
     // Not all gateways in the same moment.
-    let mut pause = Duration::from_millis(env.random_u64() % INTERVAL.as_millis() as u64);
+    let mut pause = Duration::from_millis(env.random_u64() % POLL_INTERVAL.as_millis() as u64);
     while let Some(gateway) = Gateway::next_work(&gateway, pause).await {
         if let Err(error) = gateway.control.keep_schedules().await {
-            tracing::warn!(%error, "snapshots that are due could not be taken; they will be");
+            tracing::warn!(%error, "cannot take scheduled snapshots; will retry");
         }
         if let Err(error) = run_due(&gateway, &env, &answered).await {
-            tracing::warn!(%error, "the lifecycle rules of buckets could not be read");
+            tracing::warn!(%error, "cannot read the buckets' lifecycle rules; will retry");
         }
-        pause = INTERVAL;
+        pause = POLL_INTERVAL;
     }
 }
 
-/// Goes through each bucket that is due.
+/// Applies the rules of each bucket that is due.
 pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> Result<(), DomainError> {
     for settings in gateway.control.all_settings().await? {
         let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
         let now_ms = env.wall_millis();
-        let note = Note {
+        let record = RoundRecord {
             day: now_ms / DAY_MS,
             rules: Hash::of(document).to_string(),
             seen_ms: now_ms,
             done: false,
         };
-        if !is_due(&settings, &note) {
+        if !is_due(&settings, &record, now_ms) {
             continue;
         }
-        match run(gateway, (env, Pace::new(env, answered)), &settings, note).await {
+        match run(gateway, (env, Pace::new(env, answered)), &settings, record).await {
             Ok(removed) => {
-                tracing::info!(bucket = %settings.bucket, ?removed, "lifecycle rules were carried out");
+                tracing::info!(bucket = %settings.bucket, ?removed, "lifecycle rules applied");
             }
             Err(error) => {
-                tracing::warn!(bucket = %settings.bucket, %error, "lifecycle rules could not be carried out; they will be tried again");
+                tracing::warn!(bucket = %settings.bucket, %error, "cannot apply lifecycle rules; will retry");
             }
         }
     }
     Ok(())
 }
 
-fn is_due(settings: &SettingsRow, next: &Note) -> bool {
-    let last = settings.document(NOTE).and_then(|json| serde_json::from_slice::<Note>(json).ok());
-    last.is_none_or(|last| {
-        let is_over = last.done || next.seen_ms < last.seen_ms.saturating_add(GIVEN_UP_MS);
-        !(is_over && (last.day, &last.rules) == (next.day, &next.rules))
+/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules.
+fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
+    Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
+        let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
+        !(is_same && (last.record.done || last.is_live(now_ms)))
     })
 }
 
-/// What was found, and where it stands among the versions of its key.
-type Seen = (VersionEntry, Place);
+/// A listed version, and its position among the versions of its key.
+type Candidate = (VersionEntry, Position);
 
 /// A round through one bucket.
 struct Round<'a> {
@@ -114,7 +123,7 @@ struct Round<'a> {
     env: &'a Env,
     bucket: Arc<Bucket>,
     rules: Lifecycle,
-    note: Note,
+    lease: Lease<RoundRecord>,
     pace: Pace,
     removed: Removed,
 }
@@ -123,7 +132,7 @@ async fn run(
     gateway: &Arc<Gateway>,
     (env, pace): (&Env, Pace),
     settings: &SettingsRow,
-    note: Note,
+    record: RoundRecord,
 ) -> Result<Removed, DomainError> {
     let row = match gateway.control.bucket_row(settings.bucket).await {
         Err(DomainError::NoSuchBucket { .. }) => return Ok(Removed::default()),
@@ -133,28 +142,26 @@ async fn run(
         return Ok(Removed::default());
     };
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
-    let mut round = Round { gateway, env, bucket, rules, note, pace, removed: Removed::default() };
-    round.tell().await?;
+    let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
+    let mut round = Round { gateway, env, bucket, rules, lease, pace, removed: Removed::default() };
+    round.renew_lease().await?;
     round.versions().await?;
     if round.rules.has_uploads() {
         round.uploads().await?;
     }
-    round.note.done = true;
-    round.tell().await?;
+    round.lease.record.done = true;
+    round.renew_lease().await?;
     Ok(round.removed)
 }
 
 impl Round<'_> {
-    /// Writes the note for the others.
-    async fn tell(&mut self) -> Result<(), DomainError> {
-        self.note.seen_ms = self.env.wall_millis();
-        let json = serde_json::to_vec(&self.note).map_err(|e| DomainError::Internal(e.to_string()))?;
-        self.gateway.control.set_setting(self.bucket.id(), NOTE, Some(json)).await
+    async fn renew_lease(&mut self) -> Result<(), DomainError> {
+        self.lease.renew(&self.gateway.control, self.env.wall_millis()).await
     }
 
     async fn rest(&mut self) -> Result<(), DomainError> {
         self.pace.rest().await;
-        if self.env.wall_millis() > self.note.seen_ms + SIGN_OF_LIFE_MS { self.tell().await } else { Ok(()) }
+        if self.lease.needs_renewal(self.env.wall_millis()) { self.renew_lease().await } else { Ok(()) }
     }
 
     async fn versions(&mut self) -> Result<(), DomainError> {
@@ -182,25 +189,25 @@ impl Round<'_> {
         }
     }
 
-    async fn judge(&mut self, seen: Vec<Seen>) -> Result<(), DomainError> {
+    async fn judge(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
         let now_ms = self.env.wall_millis();
         let mut due = seen;
-        due.retain(|(entry, place)| self.is_due(entry, *place, None, now_ms));
+        due.retain(|(entry, position)| self.is_due(entry, *position, None, now_ms));
         while !due.is_empty() {
-            let stretch = due.drain(..due.len().min(STRETCH)).collect();
-            self.remove(stretch, now_ms).await?;
+            let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
+            self.remove(batch, now_ms).await?;
             self.rest().await?;
         }
         Ok(())
     }
 
     /// Removes what is due, once its tags say so too, and if nothing keeps it.
-    async fn remove(&mut self, due: Vec<Seen>, now_ms: u64) -> Result<(), DomainError> {
+    async fn remove(&mut self, due: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
         let (round, at_once) = (&*self, self.pace.at_once());
         let confirmed = due.into_iter().map(|seen| round.with_tags(seen, now_ms));
-        let due: Vec<Option<Seen>> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
-        let (latest, old): (Vec<Seen>, Vec<Seen>) =
-            due.into_iter().flatten().partition(|(_, place)| *place == Place::Latest);
+        let due: Vec<Option<Candidate>> = stream::iter(confirmed).buffered(at_once).try_collect().await?;
+        let (latest, old): (Vec<Candidate>, Vec<Candidate>) =
+            due.into_iter().flatten().partition(|(_, position)| *position == Position::Latest);
         let latest = latest.into_iter().map(|(entry, _)| entry).collect();
         let objects = self.gateway.objects.expire(&self.bucket, latest, at_once).await?;
         let removals = old.into_iter().map(|seen| round.remove_old(seen));
@@ -210,10 +217,13 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// False if something keeps it.
-    async fn remove_old(&self, (entry, place): Seen) -> Result<bool, DomainError> {
-        let only =
-            if place == Place::LoneMarker { VersionKind::DeleteMarker } else { VersionKind::Noncurrent };
+    /// Returns false if the version is locked.
+    async fn remove_old(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
+        let only = if position == Position::LoneMarker {
+            VersionKind::DeleteMarker
+        } else {
+            VersionKind::Noncurrent
+        };
         match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, only).await {
             Err(DomainError::Locked { .. }) => Ok(false),
             done => done.map(|()| true),
@@ -221,9 +231,13 @@ impl Round<'_> {
     }
 
     /// What is due by its tags, too, if the rules ask for any.
-    async fn with_tags(&self, (entry, place): Seen, now_ms: u64) -> Result<Option<Seen>, DomainError> {
+    async fn with_tags(
+        &self,
+        (entry, position): Candidate,
+        now_ms: u64,
+    ) -> Result<Option<Candidate>, DomainError> {
         if !self.rules.has_tags() {
-            return Ok(Some((entry, place)));
+            return Ok(Some((entry, position)));
         }
         let name = Some(entry.name);
         let tags = match self.gateway.objects.head_version(&self.bucket, &entry.key, name, None).await {
@@ -232,15 +246,15 @@ impl Round<'_> {
             Err(DomainError::NoSuchVersion { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        Ok(self.is_due(&entry, place, Some(&tags), now_ms).then_some((entry, place)))
+        Ok(self.is_due(&entry, position, Some(&tags), now_ms).then_some((entry, position)))
     }
 
-    fn is_due(&self, entry: &VersionEntry, place: Place, tags: Option<&[Tag]>, now_ms: u64) -> bool {
+    fn is_due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> bool {
         let aged = |since_ms| Aged { key: &entry.key, size: entry.version.size, tags, since_ms };
-        match place {
-            Place::Latest => self.rules.expires(&aged(entry.version.modified_ms), now_ms),
-            Place::Old { since_ms, newer } => self.rules.drops_old(&aged(since_ms), newer, now_ms),
-            Place::LoneMarker => self.rules.drops_marker(&aged(entry.version.modified_ms), now_ms),
+        match position {
+            Position::Latest => self.rules.expires(&aged(entry.version.modified_ms), now_ms),
+            Position::Old { since_ms, newer } => self.rules.drops_old(&aged(since_ms), newer, now_ms),
+            Position::LoneMarker => self.rules.drops_marker(&aged(entry.version.modified_ms), now_ms),
         }
     }
 
@@ -270,5 +284,27 @@ impl Round<'_> {
             }
             self.rest().await?;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_of_a_release_0_2_gateway_is_respected() {
+        let is_due_after = |done: bool, (day, rules): (u64, &str), now_ms| {
+            let json = format!(r#"{{"day":7,"rules":"a","seen_ms":1000,"done":{done}}}"#);
+            let record: RoundRecord = serde_json::from_str(&json).unwrap();
+            assert_eq!(serde_json::to_string(&record).unwrap(), json);
+            let mut settings = SettingsRow::default();
+            settings.documents.entry(10_000).or_default().value = Some(json.into_bytes().into());
+            is_due(&settings, &RoundRecord { day, rules: rules.to_owned(), ..record }, now_ms)
+        };
+        assert!(!is_due_after(false, (7, "a"), 3_600_999), "the round is running");
+        assert!(is_due_after(false, (7, "a"), 3_601_000), "the lease has expired");
+        assert!(!is_due_after(true, (7, "a"), 3_601_000), "the round is done");
+        assert!(is_due_after(true, (8, "a"), 1000), "it is another day");
+        assert!(is_due_after(false, (7, "b"), 1000), "the rules have changed");
     }
 }

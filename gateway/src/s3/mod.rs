@@ -17,6 +17,7 @@ pub mod copy_source;
 mod encryption;
 pub mod error;
 mod form;
+#[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod headers;
 mod keep_alive;
@@ -37,7 +38,7 @@ pub use config::S3Config;
 use crate::auth::{Payload, PublicUrl};
 use crate::authorize::Requester;
 use crate::domain::Gateway;
-use crate::front::{Accepted, Api, Front, Head, Place};
+use crate::front::{Accepted, Api, ErrorContext, Front, Head};
 use crate::http::percent;
 use crate::http::query::Query;
 use crate::http::vhost;
@@ -161,8 +162,8 @@ impl Api for S3 {
         })
     }
 
-    fn answer(&self, error: S3Error, place: Place<'_>) -> S3Response {
-        error.response(place)
+    fn answer(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
+        error.response(context)
     }
 }
 

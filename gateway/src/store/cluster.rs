@@ -1,4 +1,5 @@
-//! [`Store`] over the real storage nodes: each method one call of `proto::fanout`.
+//! [`Store`] over the real storage nodes. Each method is one call of `proto::fanout`, which implements quorums, retries and
+//! hedging.
 
 use super::items::K2vStore;
 use super::local::Beside;
@@ -97,7 +98,7 @@ impl ClusterStore {
             self.cluster.env().spawn("report of a bad block", async move {
                 let report = ReportBlock { block };
                 if let Err(error) = cluster.call(node, &report, Body::empty(), CALL_DEADLINE).await {
-                    tracing::debug!(%block, node = %node.short(), %error, "a bad copy could not be reported");
+                    tracing::debug!(%block, node = %node.short(), %error, "cannot report a corrupt block to its storage node");
                 }
             });
         }

@@ -1,8 +1,8 @@
-//! Blocks of a node on the same machine are read from its disk: that spares two copies of every byte, and the hash.
+//! Reads blocks directly from the disk of a storage node on the same machine, which saves two copies of every byte and the
+//! hash.
 //!
-//! The node says in which file the block lies, and its checksum; formats, repair and everything that goes wrong stay its business:
-//! whatever is not as it said, or takes long, is fetched in the ordinary way. A checksum is enough since the node checked the hash
-//! when the block came; between two machines the hash is checked again.
+//! The node supplies the file, the offset and a checksum, and remains responsible for formats and repair. If the read fails or
+//! is slow, the block is fetched by RPC. A checksum is enough because the node verified the hash when it stored the block.
 
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};
@@ -54,9 +54,9 @@ impl Beside {
             return None;
         }
         let permit = self.reads.clone().try_acquire_owned().ok()?;
-        let patience = cluster.hedge_delay(node, Class::Bulk);
+        let timeout = cluster.hedge_delay(node, Class::Bulk);
         let read = async {
-            let found = cluster.call(node, &FindBlock { block }, Body::empty(), patience).await;
+            let found = cluster.call(node, &FindBlock { block }, Body::empty(), timeout).await;
             let (found, _) = found.map_err(|error| error.to_string())?;
             let read = cluster.env().run_blocking(move || {
                 let _permit = permit;
@@ -64,12 +64,12 @@ impl Beside {
             });
             read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
         };
-        let error = match tokio::time::timeout(patience, read).await {
+        let error = match tokio::time::timeout(timeout, read).await {
             Ok(Ok(plain)) => return Some(plain),
             Ok(Err(error)) => error,
-            Err(_) => "it takes too long".into(),
+            Err(_) => "the read timed out".into(),
         };
-        tracing::debug!(%block, error, "a block of the node beside could not be read directly");
+        tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
         self.from.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
         None
     }
@@ -78,7 +78,7 @@ impl Beside {
 fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Result<Bytes> {
     let len = *len as usize;
     if len > max + block::OVERHEAD {
-        return Err(io::Error::other("it is longer than the block may be"));
+        return Err(io::Error::other("the stored block exceeds the expected size"));
     }
     let file = OpenOptions::new().read(true).open(file)?;
     let envelope = read_range(&file, *at, len)?;
@@ -86,7 +86,7 @@ fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Resul
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
-        return Err(io::Error::other("something else lies there by now"));
+        return Err(io::Error::other("checksum mismatch: the block was moved or is corrupt"));
     }
     block::plain(&Bytes::from(envelope), max).map_err(io::Error::other)
 }

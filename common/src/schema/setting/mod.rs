@@ -1,6 +1,6 @@
 //! Bucket settings: JSON documents, one kind per file. Format 1.
 //!
-//! To add one, add its file, its two lines below, and its operations in `gateway::s3::operations`. All other code is generic: S3, the admin
+//! To add one, add its file, its [`number`], its two lines below, and its operations in `gateway::s3::operations`. All other code is generic: S3, the admin
 //! API and the CLI share one path to read and write settings, and storage nodes merge documents by number without parsing them, last
 //! writer wins.
 //!
@@ -12,6 +12,7 @@ mod acl;
 mod contract;
 mod cors;
 mod lifecycle;
+pub mod number;
 mod object_lock;
 mod origin;
 mod ownership;

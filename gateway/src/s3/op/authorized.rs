@@ -5,7 +5,7 @@
 
 use crate::auth::AuthError;
 use crate::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
-use crate::domain::{DomainError, Gateway, Right, Room, Standing, VersionName};
+use crate::domain::{BodyMemory, CallerAccess, DomainError, Gateway, Right, VersionName};
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
 use crate::s3::copy_source::CopySource;
@@ -34,7 +34,7 @@ pub(in crate::s3) struct Context {
     pub(super) config: Arc<S3Config>,
     pub(super) request: S3Request,
     /// The caller's access to the bucket, if that exists already.
-    pub(super) standing: Option<Standing>,
+    pub(super) access: Option<CallerAccess>,
     /// The time of the snapshot that is read instead of the bucket.
     pub(super) snapshot: Option<u64>,
     /// `None` for ListBuckets and CreateBucket, and for DeleteObjects, whose entries have their own.
@@ -44,7 +44,7 @@ pub(in crate::s3) struct Context {
     body_error: Option<S3Error>,
     batch: Option<Batch>,
     /// Memory for a body that is read whole, and for what is parsed from it.
-    room: Room,
+    body_memory: BodyMemory,
 }
 
 /// The entries of DeleteObjects, each with its decision.
@@ -60,18 +60,18 @@ impl Context {
         config: Arc<S3Config>,
         request: S3Request,
     ) -> S3Result<Self> {
-        let room = Room::new(request.requester.is_anonymous());
+        let body_memory = BodyMemory::new(request.requester.is_anonymous());
         let mut cx = Self {
             gateway,
             config,
             request,
-            standing: None,
+            access: None,
             snapshot: None,
             permit: None,
             document: Document::None,
             body_error: None,
             batch: None,
-            room,
+            body_memory,
         };
         let operation = cx.request.operation;
         match operation.name {
@@ -130,7 +130,7 @@ impl Context {
         if permit.is_create_only() {
             self.request.headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
         }
-        self.standing = Some(permit.standing().clone());
+        self.access = Some(permit.access().clone());
         self.snapshot = permit.snapshot_ms();
         self.permit = Some(Arc::new(permit));
         Ok(())
@@ -194,7 +194,7 @@ impl Context {
             Ok::<_, DomainError>((entry, decided))
         };
         let entries = rows::all(delete.objects.into_iter().map(judge).collect()).await?;
-        self.standing = Some(admitted.standing().clone());
+        self.access = Some(admitted.access().clone());
         self.batch = Some(Batch { entries, quiet: delete.quiet });
         Ok(())
     }
@@ -251,7 +251,8 @@ impl Context {
 
     /// Reads the whole body, as [`S3Request::read_xml`] does, and confirms the permit afterwards.
     pub(super) async fn read_xml(&mut self, limit: usize, digest_needed: bool) -> S3Result<Vec<u8>> {
-        let body = self.request.read_xml(limit, digest_needed, (&self.gateway, &mut self.room)).await?;
+        let body =
+            self.request.read_xml(limit, digest_needed, (&self.gateway, &mut self.body_memory)).await?;
         if let Some(permit) = &self.permit {
             permit.confirm(&self.gateway).await.map_err(|error| self.refusal(error))?;
         }

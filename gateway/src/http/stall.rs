@@ -1,47 +1,47 @@
-//! How long somebody lets us wait: who sends or takes too little in that time is cut off.
+//! The stall timeout: disconnects a client that sends or reads too little data.
 //!
-//! Only our waiting counts: a client is not blamed for what takes long here.
+//! Only time spent waiting for the client counts, so a slow gateway never causes a disconnect.
 
-use crate::limits::LEAST_BYTES;
+use crate::limits::MIN_PROGRESS_BYTES;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// See the module's head.
-pub(super) struct Pace {
+/// Expires when the client takes longer than `limit` to transfer [`MIN_PROGRESS_BYTES`].
+pub(super) struct StallTimer {
     limit: Duration,
-    /// Made at the first wait: most bodies never let us.
+    /// Created at the first wait, which most bodies never need.
     sleep: Option<Pin<Box<Sleep>>>,
-    /// Since when we wait now.
+    /// The start of the current wait.
     since: Option<Instant>,
-    /// Waited before, since enough has come.
+    /// Earlier waits since the last reset.
     waited: Duration,
     moved: usize,
 }
 
-impl Pace {
+impl StallTimer {
     pub(super) fn new(limit: Duration) -> Self {
         Self { limit, sleep: None, since: None, waited: Duration::ZERO, moved: 0 }
     }
 
-    /// Bytes came, or went.
+    /// Records transferred bytes.
     pub(super) fn moved(&mut self, bytes: usize) {
         if let Some(since) = self.since.take() {
             self.waited += since.elapsed();
         }
         self.moved += bytes;
-        if self.moved >= LEAST_BYTES {
-            self.rest();
+        if self.moved >= MIN_PROGRESS_BYTES {
+            self.reset();
         }
     }
 
-    /// Nothing is waited for.
-    pub(super) fn rest(&mut self) {
+    /// Restarts the timeout.
+    pub(super) fn reset(&mut self) {
         (self.since, self.waited, self.moved) = (None, Duration::ZERO, 0);
     }
 
-    /// To be asked while nothing moves. Ready: it has taken too long.
+    /// Poll this while the transfer is blocked. Ready when the timeout has expired.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.limit)));
         if self.since.is_none() {
@@ -63,22 +63,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn drops_do_not_keep_a_connection_but_our_own_pauses_do_not_end_it() {
-        let mut pace = Pace::new(LIMIT);
+        let mut timer = StallTimer::new(LIMIT);
         let mut drops = 0;
         // One byte every ten seconds.
-        while timeout(LIMIT / 6, poll_fn(|cx| pace.poll(cx))).await.is_err() {
-            pace.moved(1);
+        while timeout(LIMIT / 6, poll_fn(|cx| timer.poll(cx))).await.is_err() {
+            timer.moved(1);
             drops += 1;
         }
         assert!((5..=6).contains(&drops), "{drops}");
 
-        let mut pace = Pace::new(LIMIT);
+        let mut timer = StallTimer::new(LIMIT);
         for _ in 0..10 {
-            pace.moved(1);
+            timer.moved(1);
             sleep(LIMIT).await;
         }
-        assert!(timeout(LIMIT / 2, poll_fn(|cx| pace.poll(cx))).await.is_err(), "we did not wait");
-        pace.moved(LEAST_BYTES);
-        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| pace.poll(cx))).await.is_err(), "enough has come");
+        assert!(timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "we did not wait");
+        timer.moved(MIN_PROGRESS_BYTES);
+        assert!(timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(), "enough has come");
     }
 }

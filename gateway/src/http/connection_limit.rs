@@ -1,0 +1,176 @@
+//! Connection limits of a listening port: one for all connections, and a lower one per client address.
+//!
+//! At a limit, the connection that has been idle for longest is closed to admit the new one. A connection with a request in progress is
+//! never evicted: it either finishes or is disconnected for being too slow.
+
+use super::io::Activity;
+use super::proxies;
+use hayloft_common::map::HashMap;
+use hayloft_common::network::{Network, origin_of};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The grace period for a connection that was asked to close. It keeps its slot until it has closed.
+pub(super) const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct Connections {
+    next: u64,
+    all: HashMap<u64, (Option<u128>, Arc<Activity>)>,
+    of: HashMap<u128, usize>,
+}
+
+impl Connections {
+    /// The connections that have not been asked to close, restricted to the address `of` if one is given.
+    fn staying(&self, of: Option<u128>) -> impl Iterator<Item = &Arc<Activity>> {
+        let is_meant = move |origin: Option<u128>| of.is_none() || of == origin;
+        let all =
+            self.all.values().filter(move |(origin, _)| is_meant(*origin)).map(|(_, activity)| activity);
+        all.filter(|activity| !activity.closing.is_cancelled())
+    }
+
+    /// Asks the connection that has been idle for longest to close. Returns false if none is idle.
+    fn evict_idle(&self, of: Option<u128>) -> bool {
+        let idle = self.staying(of).filter_map(|activity| Some((activity.idle_since()?, activity)));
+        let longest = idle.min_by_key(|(since, _)| *since);
+        longest.inspect(|(_, activity)| activity.closing.cancel()).is_some()
+    }
+
+    /// Whether one more connection fits within the limit `limit`. If necessary, this evicts an idle connection.
+    fn try_admit(&self, limit: usize, open: usize, of: Option<u128>) -> bool {
+        open < limit || self.staying(of).count() < limit || self.evict_idle(of)
+    }
+}
+
+/// The connection limiter of one port.
+pub(super) struct ConnectionLimiter {
+    limit: usize,
+    per_address_limit: usize,
+    /// Trusted proxies are exempt from the per-address limit, because all their clients share one address.
+    proxies: Vec<Network>,
+    open: Mutex<Connections>,
+    /// Notified when a connection closes or becomes idle. Only the port's accept loop waits for it.
+    changed: Arc<Notify>,
+}
+
+/// A connection's slot, which is released on drop.
+pub(super) struct ConnectionPermit {
+    limiter: Arc<ConnectionLimiter>,
+    number: u64,
+    pub(super) activity: Arc<Activity>,
+}
+
+impl ConnectionLimiter {
+    pub(super) fn new(limit: usize, per_address_limit: usize, proxies: Vec<Network>) -> Arc<Self> {
+        Arc::new(Self { limit, per_address_limit, proxies, open: Mutex::default(), changed: Arc::default() })
+    }
+
+    /// Acquires a slot for a connection from `peer`, waiting if the port is at its limit and no connection is idle. Returns `None` if
+    /// the peer's address is at its own limit and all its connections are busy.
+    pub(super) async fn acquire(self: &Arc<Self>, peer: &str) -> Option<ConnectionPermit> {
+        let origin = if proxies::is_one(&self.proxies, peer) { None } else { origin_of(peer) };
+        loop {
+            let changed = self.changed.notified();
+            {
+                let mut open = self.open.lock();
+                let from_address =
+                    origin.and_then(|origin| open.of.get(&origin).copied()).unwrap_or_default();
+                if origin.is_some() && !open.try_admit(self.per_address_limit, from_address, origin) {
+                    return None;
+                }
+                // An evicted connection closes soon, so its replacement is admitted at once. Twice the limit is the hard cap.
+                if open.all.len() < 2 * self.limit && open.try_admit(self.limit, open.all.len(), None) {
+                    let (number, activity) = (open.next, Arc::new(Activity::new(self.changed.clone())));
+                    open.next += 1;
+                    open.all.insert(number, (origin, activity.clone()));
+                    if let Some(origin) = origin {
+                        *open.of.entry(origin).or_default() += 1;
+                    }
+                    return Some(ConnectionPermit { limiter: self.clone(), number, activity });
+                }
+            }
+            changed.await;
+        }
+    }
+
+    #[cfg(test)]
+    fn len(&self) -> usize {
+        self.open.lock().all.len()
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let mut open = self.limiter.open.lock();
+        if let Some((Some(origin), _)) = open.all.remove(&self.number)
+            && let Some(count) = open.of.get_mut(&origin)
+        {
+            *count -= 1;
+            if *count == 0 {
+                open.of.remove(&origin);
+            }
+        }
+        drop(open);
+        self.limiter.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::{sleep, timeout};
+
+    const SOON: Duration = Duration::from_millis(10);
+
+    #[tokio::test(start_paused = true)]
+    async fn the_longest_idle_connection_is_evicted_and_busy_ones_stay() {
+        let limiter = ConnectionLimiter::new(4, 2, Vec::new());
+        let one = limiter.acquire("192.0.2.1:1").await.unwrap();
+        let busy = one.activity.begin();
+        sleep(SOON).await;
+        let two = limiter.acquire("192.0.2.1:2").await.unwrap();
+        sleep(SOON).await;
+        let three = limiter.acquire("192.0.2.1:3").await.unwrap();
+        assert!(two.activity.closing.is_cancelled() && !one.activity.closing.is_cancelled());
+        let also_busy = three.activity.begin();
+        drop(two);
+        assert!(limiter.acquire("192.0.2.1:4").await.is_none(), "all of this address are busy");
+        let other = limiter.acquire("[2001:db8::1]:1").await.unwrap();
+        let last = limiter.acquire("[2001:db8:0:1::1]:1").await.unwrap();
+        drop((busy, also_busy));
+        let (a, b) = (other.activity.begin(), last.activity.begin());
+        let (c, d) = (one.activity.begin(), three.activity.begin());
+        assert!(timeout(SOON, limiter.acquire("192.0.2.9:1")).await.is_err(), "all are busy");
+        drop((a, b, c, d));
+        drop(one);
+        assert!(limiter.acquire("192.0.2.9:1").await.is_some());
+        drop((three, other, last));
+        assert_eq!(limiter.len(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_connection_is_admitted_when_another_becomes_idle() {
+        let limiter = ConnectionLimiter::new(1, 1, Vec::new());
+        let first = limiter.acquire("192.0.2.1:1").await.unwrap();
+        let (request, other_request) = (first.activity.begin(), first.activity.begin());
+        let mut waiting = std::pin::pin!(limiter.acquire("192.0.2.2:1"));
+        drop(other_request);
+        assert!(timeout(SOON, &mut waiting).await.is_err(), "one request is still in progress");
+        drop(request);
+        assert!(matches!(timeout(SOON, &mut waiting).await, Ok(Some(_))));
+        assert!(first.activity.closing.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn trusted_proxies_are_exempt_from_the_per_address_limit() {
+        let limiter = ConnectionLimiter::new(10, 1, vec![Network::parse("10.0.0.0/8").unwrap()]);
+        let mut taken = Vec::new();
+        for port in 1..=10 {
+            let permit = limiter.acquire(&format!("10.1.2.3:{port}")).await.unwrap();
+            assert!(!permit.activity.closing.is_cancelled());
+            taken.push(permit);
+        }
+    }
+}
