@@ -9,7 +9,7 @@ mod manual;
 mod reference;
 
 use clap::{Parser, Subcommand};
-use hayloft_deploy::{ctl, dev, drill, k2v, lock, next_secret};
+use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret};
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
 use std::ffi::OsStr;
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(locked(&cli.connection, command)),
         Command::Completions { shell } => manual::completions(*shell),
-        Command::RotateSecret { file } => next_secret::run(file).map(|said| print!("{said}")),
+        Command::RotateSecret { file } => rotate_secret::run(file).map(|said| print!("{said}")),
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
         Command::Dev(options) => wait(dev::run(options)),

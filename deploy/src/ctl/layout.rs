@@ -2,7 +2,7 @@
 
 use super::apply::{apply, capacity_of_disks, parse_capacity, parse_timeout};
 use super::find::{confirm, find_node, get_layout, known_nodes};
-use super::first::{self, First};
+use super::layout_init::{self, InitOptions};
 use super::layout_text::{has_staged, lines, show_current, show_preview, show_staged, show_warnings};
 use super::progress;
 use super::report::Report;
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub enum LayoutCommand {
     /// Initialize a new cluster: wait for its storage nodes, then apply a first layout. Does nothing if a layout exists
     #[command(alias = "first")]
-    Init(First),
+    Init(InitOptions),
     /// Stage a role for nodes: their zone, capacity and tags. Omitted values are unchanged
     Assign(Assign),
     /// Stage the removal of nodes: their data moves to other nodes when the change is applied
@@ -112,7 +112,7 @@ fn parse_redundancy(text: &str) -> Result<ZoneRedundancy, String> {
 
 pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Result<Report> {
     match command {
-        LayoutCommand::Init(options) => first::run(client, options).await,
+        LayoutCommand::Init(options) => layout_init::run(client, options).await,
         LayoutCommand::Assign(assign) => {
             let (layout, status) = known_nodes(client).await?;
             let update =

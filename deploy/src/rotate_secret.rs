@@ -8,31 +8,31 @@ use hayloft_common::env::Env;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::Path;
 
-/// Changes the file at `path`; what is to be done now.
+/// Advances the file at `path` by one step, and returns instructions for the operator.
 pub fn run(path: &Path) -> anyhow::Result<String> {
     let before = read_secret_file(path, false)?.parse::<RpcSecret>()?;
     let (after, step) = before.step(Env::real().random_bytes());
     let file = std::fs::metadata(path).with_context(|| format!("cannot access {}", path.display()))?;
     write_private(path, after.to_text().as_bytes())?;
-    // Daemons may run as another user than who types this.
+    // Daemons may run as a different user than this command.
     chown(path, Some(file.uid()), Some(file.gid()))
         .and_then(|()| std::fs::set_permissions(path, file.permissions()))
         .with_context(|| {
             format!("cannot restore the owner and mode of {}: set them manually", path.display())
         })?;
     let path = path.display();
-    let mut said = format!(
+    let mut instructions = format!(
         "Step {step} of 3 written to {path}.\n\
          Copy it to every storage node and gateway of the cluster, and restart them one at a time.\n"
     );
-    said += match step {
+    instructions += match step {
         1 | 2 => "When `hayloft status` shows that all are up, run this command again.\n",
         _ => {
             "Once all have restarted, the old secret is no longer accepted. If it was leaked, it also exposed all other\n\
              secrets: replace the admin tokens and the S3 keys.\n"
         }
     };
-    Ok(said)
+    Ok(instructions)
 }
 
 #[cfg(test)]
@@ -46,8 +46,8 @@ mod tests {
         let first = RpcSecret::new([1; 32]);
         write_private(&path, first.to_text().as_bytes()).unwrap();
         for step in 1..=3 {
-            let said = run(&path).unwrap();
-            assert!(said.starts_with(&format!("Step {step} of 3")), "{said}");
+            let instructions = run(&path).unwrap();
+            assert!(instructions.starts_with(&format!("Step {step} of 3")), "{instructions}");
         }
         let last: RpcSecret = read_secret_file(&path, false).unwrap().parse().unwrap();
         assert_eq!(last.cluster_id(), first.cluster_id());

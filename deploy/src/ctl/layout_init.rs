@@ -12,12 +12,11 @@ use hayloft_proto::admin::{
 };
 use std::time::Duration;
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Options of `hayloft layout init`.
 #[derive(Args, Debug)]
-pub struct First {
+pub struct InitOptions {
     /// Number of storage nodes to wait for. Every node that is up gets a role
     #[arg(long, value_name = "N")]
     nodes: usize,
@@ -36,21 +35,21 @@ pub struct First {
 }
 
 /// Waits for the nodes, then applies the layout; a cluster that has one keeps it.
-pub(super) async fn run(client: &Client, first: &First) -> anyhow::Result<Report> {
+pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Result<Report> {
     let mut last = "no answer yet".to_owned();
     let seen = async {
         loop {
             match status(client).await {
                 Ok(status) if status.layout_version > 0 => return status,
-                Ok(status) if up(&status).count() >= first.nodes => return status,
-                Ok(status) => last = format!("{} of {} nodes are up", up(&status).count(), first.nodes),
+                Ok(status) if up(&status).count() >= options.nodes => return status,
+                Ok(status) => last = format!("{} of {} nodes are up", up(&status).count(), options.nodes),
                 Err(error) => last = error.to_string(),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let Ok(status) = tokio::time::timeout(first.timeout, seen).await else {
-        anyhow::bail!("timed out after {} waiting for the nodes: {last}", format_duration(first.timeout));
+    let Ok(status) = tokio::time::timeout(options.timeout, seen).await else {
+        anyhow::bail!("timed out after {} waiting for the nodes: {last}", format_duration(options.timeout));
     };
     if status.layout_version > 0 {
         let json = client.get(Endpoint::GetClusterLayout, &[]).await?;
@@ -58,7 +57,7 @@ pub(super) async fn run(client: &Client, first: &First) -> anyhow::Result<Report
             format!("The cluster already has a layout: version {} stays unchanged.\n", status.layout_version);
         return Ok(Report::new(json, text));
     }
-    client.post(Endpoint::UpdateClusterLayout, &[], &update(first, up(&status))?).await?;
+    client.post(Endpoint::UpdateClusterLayout, &[], &update(options, up(&status))?).await?;
     apply(client, 1).await
 }
 
@@ -70,14 +69,17 @@ fn up(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| node.is_up)
 }
 
-fn update<'a>(first: &First, nodes: impl Iterator<Item = &'a Node>) -> anyhow::Result<UpdateClusterLayout> {
+fn update<'a>(
+    options: &InitOptions,
+    nodes: impl Iterator<Item = &'a Node>,
+) -> anyhow::Result<UpdateClusterLayout> {
     let roles: Vec<RoleChange> = nodes
         .map(|node| {
             let own = node.hostname.clone().unwrap_or_else(|| node.id.to_string()[..16].to_owned());
-            let capacity = first.capacity.or_else(|| capacity_of_disks(node));
+            let capacity = options.capacity.or_else(|| capacity_of_disks(node));
             let capacity = capacity
                 .with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
-            let zone = first.zone.clone().unwrap_or(own);
+            let zone = options.zone.clone().unwrap_or(own);
             Ok(RoleChange::Assign {
                 id: node.id,
                 role: NodeRole { zone, capacity: Some(capacity), tags: vec![] },
@@ -86,7 +88,7 @@ fn update<'a>(first: &First, nodes: impl Iterator<Item = &'a Node>) -> anyhow::R
         .collect::<anyhow::Result<_>>()?;
     let parameters = LayoutParameters {
         zone_redundancy: Some(ZoneRedundancy::Maximum),
-        replication_factor: Some(first.replication_factor.unwrap_or_else(|| roles.len().min(3))),
+        replication_factor: Some(options.replication_factor.unwrap_or_else(|| roles.len().min(3))),
         partition_bits: None,
     };
     Ok(UpdateClusterLayout { roles, parameters: Some(parameters) })
