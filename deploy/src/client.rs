@@ -1,44 +1,35 @@
-//! A small client of the admin interface, over plain HTTP.
+//! The client of the admin API.
 //!
-//! One request at a time, with a time limit; answers come back as JSON as the gateway gave them, so that
-//! `--json` shows fields this program does not know.
+//! Responses are returned as the JSON that the gateway sent, so that `--json` also shows fields this program does not know.
 
+use crate::http::{HttpClient, HttpError, Limits, SetupError};
 use bytes::Bytes;
 use hayloft_common::config::Secret;
+use hayloft_common::env::Env;
 use hayloft_proto::admin::{Endpoint, ErrorBody};
-use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::client::legacy::Client as HttpClient;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde_json::Value;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Longest wait for an answer; computing the layout of a large cluster takes seconds.
-const TIMEOUT: Duration = Duration::from_mins(1);
-/// Largest answer accepted, in bytes.
-const MAX_ANSWER: usize = 256 << 20;
-/// What stays as it is in a query.
-const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+/// The timeout is generous because computing the layout of a large cluster takes seconds.
+const LIMITS: Limits = Limits { timeout: Duration::from_mins(1), max_response_bytes: 256 << 20 };
 
 /// Why a call failed, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    #[error(
-        "`{0}` is not a valid admin API address: use http://HOST:PORT (for TLS, use a local tunnel or proxy)"
-    )]
-    Url(String),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
     #[error("the admin token is not plain ASCII: check the file or variable it comes from")]
     Token,
     #[error(
         "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url"
     )]
     Unreachable { url: String, reason: String },
-    #[error("the admin API at {url} did not answer within {} s", TIMEOUT.as_secs())]
-    Timeout { url: String },
+    #[error(transparent)]
+    Http(HttpError),
     #[error(
         "the admin token was refused: pass a valid token with --admin-token-file or HAYLOFT_ADMIN_TOKEN ({message})"
     )]
@@ -57,27 +48,36 @@ pub enum ClientError {
     Shape { endpoint: &'static str, reason: String },
 }
 
+impl From<HttpError> for ClientError {
+    fn from(error: HttpError) -> Self {
+        match error {
+            HttpError::Unreachable { url, reason } => Self::Unreachable { url, reason },
+            other => Self::Http(other),
+        }
+    }
+}
+
 impl ClientError {
-    /// Whether the gateway said that the thing asked for does not exist.
+    /// Whether the gateway said that the resource does not exist.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == StatusCode::NOT_FOUND)
     }
 
-    /// Whether the gateway said that the thing to be made exists, or that someone else was faster.
+    /// Whether the gateway said that the resource already exists, or was changed concurrently.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == StatusCode::CONFLICT)
     }
 }
 
-/// A gateway's admin interface.
+/// A gateway's admin API.
 #[derive(Clone)]
 pub struct Client {
-    url: String,
+    http: HttpClient,
+    ca_cert: Option<PathBuf>,
     authorization: Option<HeaderValue>,
     /// Why there is no token; reported if one turns out to be needed.
     no_token: Option<String>,
-    http: HttpClient<HttpConnector, Full<Bytes>>,
-    timeout: Duration,
+    limits: Limits,
 }
 
 /// Reads `value` as `T`, or says which answer was not understood.
@@ -87,13 +87,9 @@ pub fn read<T: serde::de::DeserializeOwned>(endpoint: Endpoint, value: &Value) -
 }
 
 impl Client {
-    /// For the interface at `url` (`http://HOST:PORT`).
-    pub fn new(url: &str, token: Option<&Secret>) -> Result<Self, ClientError> {
-        let bad = || ClientError::Url(url.to_owned());
-        let parsed: Uri = url.trim_end_matches('/').parse().map_err(|_| bad())?;
-        if parsed.scheme_str() != Some("http") || parsed.host().is_none() || parsed.path() != "/" {
-            return Err(bad());
-        }
+    /// For the API at `url`. See [`HttpClient::new`] for `ca_cert`.
+    pub fn new(url: &str, token: Option<&Secret>, ca_cert: Option<&Path>) -> Result<Self, ClientError> {
+        let http = HttpClient::new(Env::real(), url, ca_cert)?;
         let authorization = match token {
             Some(token) => {
                 let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose()))
@@ -103,18 +99,12 @@ impl Client {
             }
             None => None,
         };
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_keepalive(Some(TIMEOUT));
-        connector.set_connect_timeout(Some(Duration::from_secs(10)));
-        let http = HttpClient::builder(TokioExecutor::new()).build(connector);
-        Ok(Self {
-            url: url.trim_end_matches('/').to_owned(),
-            authorization,
-            no_token: None,
-            http,
-            timeout: TIMEOUT,
-        })
+        Ok(Self { http, ca_cert: ca_cert.map(Path::to_owned), authorization, no_token: None, limits: LIMITS })
+    }
+
+    /// A client of another admin API that trusts the same certificates.
+    pub fn for_other(&self, url: &str, token: &Secret) -> Result<Self, ClientError> {
+        Self::new(url, Some(token), self.ca_cert.as_deref())
     }
 
     #[must_use]
@@ -125,26 +115,25 @@ impl Client {
     /// For calls that transfer objects, and so take as long as the link needs. The gateway ends them when a transfer stalls, and TCP
     /// keep-alive notices a gateway that is gone.
     pub fn without_timeout(&self) -> Self {
-        Self { timeout: Duration::MAX, ..self.clone() }
+        Self { limits: Limits { timeout: Duration::MAX, ..LIMITS }, ..self.clone() }
     }
 
-    /// Where it is.
     pub fn url(&self) -> &str {
-        &self.url
+        self.http.url()
     }
 
-    /// `GET /health`: the status, whatever it is, and its words.
+    /// `GET /health`: the status, whatever it is, and the body.
     pub async fn health(&self) -> Result<(StatusCode, String), ClientError> {
-        let (status, text) = self.send("GET", "/health".into(), Bytes::new()).await?;
+        let (status, text) = self.send("GET", "/health", &[], Bytes::new()).await?;
         Ok((status, String::from_utf8_lossy(&text).trim().to_owned()))
     }
 
-    /// Calls a reading endpoint, as JSON.
+    /// Calls a GET endpoint.
     pub async fn get(&self, endpoint: Endpoint, query: &[(&str, &str)]) -> Result<Value, ClientError> {
         self.call(endpoint, query, Bytes::new()).await
     }
 
-    /// Calls an acting endpoint, as JSON.
+    /// Calls a POST endpoint with a JSON body.
     pub async fn post(
         &self,
         endpoint: Endpoint,
@@ -162,16 +151,16 @@ impl Client {
         query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Value, ClientError> {
-        let (status, answer) = self.send(endpoint.method(), path(endpoint, query), body).await?;
+        let (status, answer) = self.send(endpoint.method(), &endpoint.path(), query, body).await?;
         if status.is_success() {
             if answer.is_empty() {
                 return Ok(Value::Null);
             }
             return serde_json::from_slice(&answer)
-                .map_err(|_| ClientError::NotAdmin { url: self.url.clone(), status });
+                .map_err(|_| ClientError::NotAdmin { url: self.url().to_owned(), status });
         }
         let Ok(error) = serde_json::from_slice::<ErrorBody>(&answer) else {
-            return Err(ClientError::NotAdmin { url: self.url.clone(), status });
+            return Err(ClientError::NotAdmin { url: self.url().to_owned(), status });
         };
         if status == StatusCode::FORBIDDEN {
             return Err(match self.no_token.clone() {
@@ -185,52 +174,20 @@ impl Client {
     async fn send(
         &self,
         method: &str,
-        path: String,
+        path: &str,
+        query: &[(&str, &str)],
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url));
+        let mut request = self.http.request(method, path, query);
         if let Some(value) = &self.authorization {
             request = request.header(AUTHORIZATION, value.clone());
         }
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        let request = request.body(Full::new(body)).map_err(|_| ClientError::Url(self.url.clone()))?;
-        let unreachable = |error: &dyn std::error::Error| ClientError::Unreachable {
-            url: self.url.clone(),
-            reason: innermost(error).to_string(),
-        };
-        let exchange = async {
-            let answer = self.http.request(request).await.map_err(|error| unreachable(&error))?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
-            Ok((status, body.map_err(|error| unreachable(&*error))?.to_bytes()))
-        };
-        match tokio::time::timeout(self.timeout, exchange).await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::Timeout { url: self.url.clone() }),
-        }
+        let response = self.http.send(request.body(body).map_err(HttpError::from)?, self.limits).await?;
+        Ok((response.status(), response.into_body()))
     }
-}
-
-/// The cause that says something: hyper's own text is "client error (Connect)".
-fn innermost(error: &dyn std::error::Error) -> &dyn std::error::Error {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause
-}
-
-fn path(endpoint: Endpoint, query: &[(&str, &str)]) -> String {
-    let mut path = endpoint.path();
-    for (i, (name, value)) in query.iter().enumerate() {
-        path.push(if i == 0 { '?' } else { '&' });
-        path.push_str(name);
-        path.push('=');
-        path.extend(utf8_percent_encode(value, QUERY));
-    }
-    path
 }
 
 #[cfg(test)]
@@ -250,7 +207,7 @@ mod tests {
             stream.write_all(answer.as_bytes()).await.unwrap();
             String::from_utf8_lossy(&buffer[..n]).into_owned()
         };
-        (Client::new(&url, Some(&Secret::new("tok"))).unwrap(), serve)
+        (Client::new(&url, Some(&Secret::new("tok")), None).unwrap(), serve)
     }
 
     #[tokio::test]
@@ -283,14 +240,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_cannot_be_used_is_told() {
-        for url in ["https://a:1", "a:1", "http://", "http://a:1/v2", ""] {
-            assert!(matches!(Client::new(url, None), Err(ClientError::Url(_))), "{url}");
+    async fn invalid_and_unreachable_addresses_are_reported() {
+        for url in ["ftp://a:1", "a:1", "http://", "http://a:1/v2", ""] {
+            assert!(
+                matches!(Client::new(url, None, None), Err(ClientError::Setup(SetupError::Url(_)))),
+                "{url}"
+            );
         }
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         drop(listener);
-        let error = Client::new(&url, None).unwrap().health().await.unwrap_err().to_string();
+        let error = Client::new(&url, None, None).unwrap().health().await.unwrap_err().to_string();
         assert!(error.contains("Check that the gateway is running") && error.contains("refused"), "{error}");
     }
 }

@@ -1,14 +1,18 @@
-//! Operating Hayloft: the commands of `hayloft` that are no daemon.
+//! The commands of `hayloft` other than the two daemons, neither of which this crate links.
 //!
-//! [`ctl`] speaks to the admin interface of any gateway through [`client`]; [`dev`] runs a whole cluster on
-//! this machine as separate processes; [`drill`] takes a part of one away on purpose; [`lock`] keeps locks in objects, as any S3 client could;
-//! [`k2v`] reads and writes items for a person; [`rotate_secret`] changes the cluster's secret. None links a daemon.
+//! [`ctl`] calls the admin API of any gateway through [`client`]. [`dev`] runs a whole cluster on this machine, and
+//! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
+//! reads and writes key-value items, and [`rotate_secret`] rotates the cluster secret. All of them share one HTTP
+//! client ([`http`]) and one request signer ([`sigv4`]).
 
 pub mod client;
 pub mod cluster_file;
 pub mod ctl;
 pub mod dev;
 pub mod drill;
+pub mod http;
 pub mod k2v;
 pub mod lock;
 pub mod rotate_secret;
+pub mod s3;
+pub mod sigv4;

@@ -462,7 +462,7 @@ def test_the_command_line_reads_writes_lists_and_polls(cluster, bucket, tmp_path
     run("insert", "inbox", "0002", "--file", str(tmp_path / "v"))
     listed = run("list", "inbox")
     assert "settled" in listed and "(2 bytes)" in listed
-    assert "inbox" in run("list") and "There is more: --start '0002'" in run("list", "inbox", "--limit", "1")
+    assert "inbox" in run("list") and "More results: --start '0002'" in run("list", "inbox", "--limit", "1")
     import json
 
     item = json.loads(run("read", "inbox", "0001", "--json"))

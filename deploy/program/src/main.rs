@@ -92,7 +92,9 @@ fn main() -> ExitCode {
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(locked(&cli.connection, command)),
         Command::Completions { shell } => manual::completions(*shell),
-        Command::RotateSecret { file } => rotate_secret::run(file).map(|said| print!("{said}")),
+        Command::RotateSecret { file } => {
+            rotate_secret::run(file).map(|instructions| print!("{instructions}"))
+        }
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
         Command::Dev(options) => wait(dev::run(options)),
@@ -101,7 +103,7 @@ fn main() -> ExitCode {
         }
         Command::K2v(options) => {
             let (cluster, json) = (cli.connection.cluster.as_deref(), cli.connection.json.is_some());
-            wait(k2v::run(options, cluster, json))
+            wait(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
         }
         Command::Ctl(command) => {
             wait(control(&cli.connection, command)).and_then(|done| report(&cli.connection, done))
@@ -128,7 +130,10 @@ fn exit(name: &str, result: anyhow::Result<()>) -> ExitCode {
 
 /// Exits with the code that the command gives.
 async fn locked(connection: &ctl::Connection, command: &lock::LockCommand) -> ExitCode {
-    match lock::run(command, connection.cluster.as_deref(), connection.json.is_some()).await {
+    let ca_cert = connection.ca_cert();
+    match lock::run(command, connection.cluster.as_deref(), ca_cert.as_deref(), connection.json.is_some())
+        .await
+    {
         Ok(exit) => {
             if let Some(message) = exit.message {
                 eprintln!("hayloft: {message}");

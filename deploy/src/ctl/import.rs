@@ -16,12 +16,12 @@ use hayloft_common::env::Env;
 use std::path::PathBuf;
 use steps::How;
 
-/// Take over what rules another store. Without --yes it is only shown, with what can't be taken over and why.
+/// Import keys, permissions and buckets. Without --yes, only show the plan, and what cannot be imported and why.
 #[derive(Subcommand, Debug)]
 pub enum ImportCommand {
-    /// From Garage, through its admin interface
+    /// From Garage, through its admin API
     Garage(garage::Options),
-    /// From MinIO or a fork, from what `mc admin cluster iam export` and `mc admin cluster bucket export` gave, unpacked
+    /// From MinIO or a fork, using the unpacked output of `mc admin cluster iam export` and `mc admin cluster bucket export`
     Minio {
         /// The directory with `iam-assets` and the directories of the buckets
         dir: PathBuf,
@@ -35,7 +35,7 @@ pub enum ImportCommand {
 
 pub(super) async fn run(client: &Client, command: &ImportCommand) -> anyhow::Result<Report> {
     let (plan, how) = match command {
-        ImportCommand::Garage(options) => (garage::plan(options).await?, &options.how),
+        ImportCommand::Garage(options) => (garage::plan(client, options).await?, &options.how),
         ImportCommand::Minio { dir, root_user, how } => {
             (minio::plan(dir, root_user.as_deref(), Env::real().wall_millis())?, how)
         }

@@ -43,7 +43,7 @@ const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 /// How to reach the cluster.
 #[derive(Args, Debug, Default)]
 pub struct Connection {
-    /// Admin API of a gateway, as http://HOST:PORT [env: HAYLOFT_ADMIN_URL] [default:
+    /// Admin API of a gateway, as http[s]://HOST[:PORT] [env: HAYLOFT_ADMIN_URL] [default:
     /// http://127.0.0.1:3903]
     #[arg(long, global = true, value_name = "URL")]
     pub admin_url: Option<String>,
@@ -54,6 +54,10 @@ pub struct Connection {
     /// for the default address only]
     #[arg(long, global = true, value_name = "FILE")]
     pub admin_token_file: Option<PathBuf>,
+    /// PEM file with a private CA or a self-signed certificate that this command trusts for https://, in addition to the
+    /// system's CAs [env: HAYLOFT_CA_CERT]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub ca_cert: Option<PathBuf>,
     /// Read the address and token from a JSON file written by `hayloft dev`
     #[arg(long, global = true, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
@@ -64,14 +68,21 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// The file of additional trusted certificates, from the option or else the environment.
+    pub fn ca_cert(&self) -> Option<PathBuf> {
+        let variable = std::env::var_os("HAYLOFT_CA_CERT").filter(|value| !value.is_empty());
+        self.ca_cert.clone().or(variable.map(PathBuf::from))
+    }
+
     /// A client for what the options say, then the cluster file, then the variables of the environment.
     pub fn client(&self) -> anyhow::Result<Client> {
         let (url, token) =
             self.resolve(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
+        let ca_cert = self.ca_cert();
         Ok(match token.map_or_else(|| default_token(&url, Path::new(DEFAULT_TOKEN_FILE)), Ok) {
-            Ok(token) => Client::new(&url, Some(&token))?,
+            Ok(token) => Client::new(&url, Some(&token), ca_cert.as_deref())?,
             // Not an error yet: `health` needs no token.
-            Err(reason) => Client::new(&url, None)?.without_token_because(reason),
+            Err(reason) => Client::new(&url, None, ca_cert.as_deref())?.without_token_because(reason),
         })
     }
 

@@ -39,7 +39,7 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
             let left = node
                 .resync_secs_left
                 .map(|secs| format!(", about {}", human_duration(Duration::from_secs(secs))));
-            format!("{up}, fetches {blocks} blocks{}", left.unwrap_or_default())
+            format!("{up}, resyncing {blocks} blocks{}", left.unwrap_or_default())
         }
         (true, _) if node.draining => format!("{up}, draining"),
         (true, _) => up.into(),
@@ -186,7 +186,7 @@ mod tests {
         ]});
         let health = json!({"status": "degraded", "knownNodes": 2, "connectedNodes": 1, "storageNodes": 2,
             "storageNodesUp": 1, "storageNodesOk": 1, "partitions": 256, "partitionsQuorum": 256, "partitionsAllOk": 3,
-            "problems": ["Storage node home1: disk /data is set aside: gone."]});
+            "problems": ["Disk /data on home1 is full."]});
         let history = json!({"currentVersion": 1, "minAck": 0, "versions": [], "phase": "synced"});
         let text = show(
             &serde_json::from_value(status).unwrap(),
@@ -198,14 +198,14 @@ mod tests {
             lines[1],
             "abababababababab  home1     10.0.0.1:3901  a         10.0 GB  5.0 GB (25%)  ssd, x  up                                   0.1.0"
         );
-        assert!(lines[2].contains("up, fetches 900 blocks, about 5 min"), "{text}");
+        assert!(lines[2].contains("up, resyncing 900 blocks, about 5 min"), "{text}");
         assert!(
             lines[3].starts_with("cdcdcdcdcdcdcdcd")
                 && lines[3].ends_with("no role                                  DOWN, seen 3 min ago"),
             "{text}"
         );
         assert!(text.contains("Health:         degraded"), "{text}");
-        assert!(text.contains("Problems:\n- Storage node home1: disk /data is set aside"), "{text}");
+        assert!(text.contains("Problems:\n- Disk /data on home1 is full."), "{text}");
         assert!(text.contains("Layout change:  moving from version 0 to 1: all new copies exist"), "{text}");
         assert!(text.contains("256 in all, 256 with a quorum, 3 with every copy"), "{text}");
     }

@@ -59,14 +59,14 @@ pub(super) async fn make_ready(
         state.gateways().count()
     );
     for node in &state.nodes {
-        let client = Client::new(&admin_url(node), None)?;
+        let client = Client::new(&admin_url(node), None, None)?;
         wait(fleet, &format!("{} to answer (see {})", node.name, node.log(dir).display()), async || {
             client.health().await.map(|_| ()).map_err(anyhow::Error::new)
         })
         .await?;
     }
     let gateway = state.gateways().next().context("the cluster has no gateway")?;
-    let client = Client::new(&admin_url(gateway), Some(&Secret::new(state.admin_token.as_str())))?;
+    let client = Client::new(&admin_url(gateway), Some(&Secret::new(state.admin_token.as_str())), None)?;
     let mut version = 0;
     wait(fleet, "all storage nodes to be seen by the gateway", async || {
         version = all_up(&client, ids).await?;
@@ -77,7 +77,7 @@ pub(super) async fn make_ready(
         wait(fleet, "the layout to be applied", async || apply_layout(&client, state, ids).await).await?;
     }
     for node in state.gateways() {
-        let client = Client::new(&admin_url(node), None)?;
+        let client = Client::new(&admin_url(node), None, None)?;
         wait(fleet, &format!("{} to have a quorum", node.name), async || {
             let (status, _) = client.health().await?;
             anyhow::ensure!(status.is_success(), "GET /health answers {status}");

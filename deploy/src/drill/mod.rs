@@ -1,7 +1,7 @@
-//! `hayloft drill`: takes a node, a disk or a whole site away on purpose, while everything is well, and sees what becomes of it.
+//! `hayloft drill`: takes a node, a disk or a zone of a healthy cluster offline on purpose, and measures the effect.
 //!
-//! Small objects are written and read all the while, as a client does. What is found is written down as a page, to be compared with the
-//! next one.
+//! A small object is written and read throughout, as a client would. The results are saved as a report that can be compared
+//! with the next drill's.
 
 mod page;
 mod probe;
@@ -9,7 +9,8 @@ mod probe;
 use crate::client::{Client, read};
 use crate::cluster_file::{ClusterFile, Process};
 use crate::ctl::{Connection, Report};
-use crate::lock::s3::{Access, S3Object};
+use crate::s3::{Access, S3Object};
+use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use hayloft_common::config::Secret;
@@ -26,11 +27,10 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How it is before anything is taken away.
-const BEFORE: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_secs(1);
-/// Longest wait for everything to be well again.
-const PATIENCE: Duration = Duration::from_hours(12);
+/// How long requests are measured before the outage.
+const BASELINE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RECOVERY_TIMEOUT: Duration = Duration::from_hours(12);
 
 /// What to take offline.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,15 +70,15 @@ pub struct Options {
     yes: bool,
 }
 
-/// Takes something away and brings it back.
-enum Hand {
+/// How the outage is caused and ended.
+enum Outage {
     Commands {
         take: String,
         bring: String,
     },
-    /// A daemon of `hayloft dev` hangs: the worst way to fail.
+    /// Daemons of `hayloft dev` are suspended, since a hang is the hardest failure to detect.
     Processes(Vec<u32>),
-    /// A directory of one is moved away.
+    /// A data directory of `hayloft dev` is renamed.
     Directory(PathBuf),
 }
 
@@ -97,18 +97,18 @@ fn signal(pids: &[u32], signal: Signal) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn aside(path: &Path) -> PathBuf {
+fn offline_path(path: &Path) -> PathBuf {
     path.with_extension("away")
 }
 
-impl Hand {
+impl Outage {
     fn of(options: &Options, cluster: Option<&ClusterFile>) -> anyhow::Result<Self> {
         if let (Some(take), Some(bring)) = (&options.take, &options.bring) {
             return Ok(Self::Commands { take: take.clone(), bring: bring.clone() });
         }
         let cluster =
             cluster.context("no commands were given to stop and start it: use --take and --bring")?;
-        let is_meant = |process: &&Process| {
+        let is_target = |process: &&Process| {
             process.role == "storage"
                 && if options.kind == Kind::Zone {
                     process.zone == options.name
@@ -116,7 +116,7 @@ impl Hand {
                     process.name == options.name
                 }
         };
-        let found: Vec<&Process> = cluster.processes.iter().filter(is_meant).collect();
+        let found: Vec<&Process> = cluster.processes.iter().filter(is_target).collect();
         anyhow::ensure!(
             !found.is_empty(),
             "`{}` is not a storage node or zone of this cluster",
@@ -132,7 +132,7 @@ impl Hand {
         match self {
             Self::Commands { take, .. } => shell(take).await,
             Self::Processes(pids) => signal(pids, Signal::STOP),
-            Self::Directory(path) => std::fs::rename(path, aside(path))
+            Self::Directory(path) => std::fs::rename(path, offline_path(path))
                 .with_context(|| format!("cannot move {} away", path.display())),
         }
     }
@@ -142,23 +142,23 @@ impl Hand {
             Self::Commands { bring, .. } => shell(bring).await,
             Self::Processes(pids) => signal(pids, Signal::CONT),
             Self::Directory(path) => {
-                // The node may have begun anew there.
+                // The node may have recreated the directory.
                 let _ = std::fs::remove_dir_all(path);
-                std::fs::rename(aside(path), path)
+                std::fs::rename(offline_path(path), path)
                     .with_context(|| format!("cannot move {} back", path.display()))
             }
         }
     }
 }
 
-/// A bucket and a key of its own, which go afterwards.
-struct Ground {
+/// The drill's temporary bucket and key.
+struct TestBucket {
     bucket: BucketInfo,
     key: KeyInfo,
     name: String,
 }
 
-impl Ground {
+impl TestBucket {
     async fn prepare(client: &Client, env: &Env) -> anyhow::Result<Self> {
         let name = format!("drill-{:016x}", env.random_u64());
         let body = CreateBucket { global_alias: Some(name.clone()), local_alias: None };
@@ -177,7 +177,7 @@ impl Ground {
     async fn clear(self, client: &Client, object: &S3Object) {
         let id = self.bucket.id.to_string();
         let done = async {
-            object.delete().await.map_err(anyhow::Error::msg)?;
+            object.delete().await?;
             client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await?;
             client.post(Endpoint::DeleteKey, &[("id", &self.key.access_key_id)], &json!({})).await?;
             anyhow::Ok(())
@@ -192,15 +192,15 @@ async fn health(client: &Client) -> anyhow::Result<ClusterHealth> {
     Ok(read(Endpoint::GetClusterHealth, &client.get(Endpoint::GetClusterHealth, &[]).await?)?)
 }
 
-/// Whether everything is well, and nothing is left to be fetched.
-async fn is_whole(client: &Client) -> anyhow::Result<bool> {
+/// Whether the cluster is healthy and all resync queues are empty.
+async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
     let status: ClusterStatus =
         read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)?;
     let left: u64 = status.nodes.iter().filter_map(|node| node.resync_queue_len).sum();
     Ok(left == 0 && health(client).await?.status == HealthStatus::Healthy)
 }
 
-/// Waits until `done` says so; how long that took.
+/// Polls until `done` is true, and returns how long that took.
 async fn until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
     let began = env.now();
     loop {
@@ -210,7 +210,7 @@ async fn until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) 
         if env.now().saturating_sub(began) >= limit {
             return None;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -218,11 +218,11 @@ async fn until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) 
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
-    let hand = Hand::of(options, cluster.as_ref())?;
+    let outage = Outage::of(options, cluster.as_ref())?;
     let found = health(&client).await?;
     anyhow::ensure!(
         found.status == HealthStatus::Healthy,
-        "not now: {}",
+        "a drill needs a healthy cluster: {}",
         found.problems.first().map_or("the cluster is not healthy", String::as_str)
     );
     let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
@@ -231,30 +231,32 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         "this would take {what} offline for {} s while the cluster is in use: repeat the command with --yes to do it",
         options.lasts.as_secs()
     );
-    let ground = Ground::prepare(&client, &env).await?;
+    let test_bucket = TestBucket::prepare(&client, &env).await?;
     let access = Access {
         endpoint: cluster
             .as_ref()
             .and_then(|c| c.s3.endpoints.first().cloned())
             .unwrap_or(options.s3_url.clone()),
-        region: cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region).clone(),
-        access_key: ground.key.access_key_id.clone(),
-        secret_key: Secret::new(ground.key.secret_access_key.clone().unwrap_or_default()),
+        credentials: Credentials {
+            region: cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region).clone(),
+            access_key: test_bucket.key.access_key_id.clone(),
+            secret_key: Secret::new(test_bucket.key.secret_access_key.clone().unwrap_or_default()),
+        },
     };
-    let object = |timeout| S3Object::new(env.clone(), access.clone(), None, (&ground.name, "drill"), timeout);
-    let (first, clearing) = (object(probe::PATIENCE)?, object(probe::PATIENCE)?);
-    first
+    let (ca_cert, location) = (connection.ca_cert(), (test_bucket.name.as_str(), "drill"));
+    let object = S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;
+    object
         .touch(Some(b"0".to_vec()))
         .await
         .map_err(|why| anyhow::anyhow!("cannot write test objects: {why}"))?;
-    let probe = Probe::start(&env, [first, object(probe::PATIENCE)?]);
+    let probe = Probe::start(&env, &object);
     let mut page = Page::new(&what, env.wall_millis());
-    eprintln!("Measuring the baseline for {} s.", BEFORE.as_secs());
-    tokio::time::sleep(BEFORE).await;
+    eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
+    tokio::time::sleep(BASELINE).await;
     page.before = probe.take();
 
     eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
-    hand.take().await?;
+    outage.take().await?;
     let taken = env.now();
     let away = async {
         page.noticed = until(&env, options.lasts, async || {
@@ -263,27 +265,27 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         .await;
         tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(taken))).await;
     };
-    // Whoever has seen enough gets it back as well.
+    // Ctrl-C must end the outage too.
     let is_over = tokio::select! {
         () = away => true,
         _ = tokio::signal::ctrl_c() => false,
     };
     page.away = probe.take();
     eprintln!("Bringing it back online.");
-    hand.bring().await?;
+    outage.bring().await?;
     if !is_over {
         drop(probe);
-        ground.clear(&client, &clearing).await;
+        test_bucket.clear(&client, &object).await;
         anyhow::bail!("the drill was interrupted; {what} is back online");
     }
-    // The gateway hears of it in its next look.
-    let hearing = 5 * LOOK;
-    tokio::time::sleep(hearing).await;
-    page.whole = until(&env, PATIENCE, async || is_whole(&client).await.unwrap_or(false)).await;
-    page.whole = page.whole.map(|time| time + hearing);
+    // The gateway learns of the change at its next poll.
+    let detection_delay = 5 * POLL_INTERVAL;
+    tokio::time::sleep(detection_delay).await;
+    page.whole = until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
+    page.whole = page.whole.map(|time| time + detection_delay);
     page.after = probe.take();
     drop(probe);
-    ground.clear(&client, &clearing).await;
+    test_bucket.clear(&client, &object).await;
     let text = page.to_string();
     std::fs::write(&options.page, &text)
         .with_context(|| format!("cannot write {}", options.page.display()))?;

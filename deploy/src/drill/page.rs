@@ -1,4 +1,4 @@
-//! What a drill found, as a page in Markdown.
+//! A drill's report, in Markdown and JSON.
 
 use super::probe::Sample;
 use crate::ctl::table::shown;
@@ -46,8 +46,8 @@ impl Page {
     }
 }
 
-/// A duration at a place in the order of all, in milliseconds.
-fn at(sorted: &[Duration], part: f64) -> String {
+/// The quantile `part` (0 to 1), in milliseconds.
+fn quantile(sorted: &[Duration], part: f64) -> String {
     let place = (sorted.len() as f64 * part) as usize;
     sorted
         .get(place.min(sorted.len().saturating_sub(1)))
@@ -59,7 +59,13 @@ fn row(samples: &[Sample], is_write: bool) -> String {
     let mut took: Vec<Duration> = some.iter().map(|sample| sample.took).collect();
     took.sort_unstable();
     let failed = some.iter().filter(|sample| sample.failure.is_some()).count();
-    format!("{} | {failed} | {} | {} | {}", some.len(), at(&took, 0.5), at(&took, 0.99), at(&took, 1.0))
+    format!(
+        "{} | {failed} | {} | {} | {}",
+        some.len(),
+        quantile(&took, 0.5),
+        quantile(&took, 0.99),
+        quantile(&took, 1.0)
+    )
 }
 
 impl fmt::Display for Page {

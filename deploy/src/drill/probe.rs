@@ -1,12 +1,11 @@
-//! A client that never rests: one task writes a small object again and again, another reads it.
+//! The drill's client load: one task writes a small object in a loop, and another reads it.
 
-use crate::lock::s3::S3Object;
+use crate::s3::S3Object;
 use hayloft_common::env::{Env, TaskHandle};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Longest wait for an answer; then the request has failed.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// One request.
@@ -24,16 +23,15 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    /// `objects`: the same twice, to be written and to be read.
-    pub(super) fn start(env: &Env, objects: [S3Object; 2]) -> Self {
+    pub(super) fn start(env: &Env, object: &S3Object) -> Self {
         let samples = Arc::<Mutex<Vec<Sample>>>::default();
-        let tasks = objects.into_iter().zip([true, false]).map(|(object, is_write)| {
-            let (samples, clock) = (samples.clone(), env.clone());
+        let tasks = [true, false].into_iter().map(|is_write| {
+            let (object, samples, clock) = (object.clone(), samples.clone(), env.clone());
             env.spawn("probe", async move {
                 loop {
                     let began = clock.now();
                     let body = is_write.then(|| began.as_millis().to_string().into_bytes());
-                    let failure = object.touch(body).await.err();
+                    let failure = object.touch(body).await.err().map(|error| error.to_string());
                     let took = clock.now().saturating_sub(began);
                     if let Ok(mut samples) = samples.lock() {
                         samples.push(Sample { is_write, took, failure });

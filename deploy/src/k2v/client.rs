@@ -1,51 +1,35 @@
-//! A small client of the K2V interface: signature version 4, one connection a request, no retries.
+//! The client of the K2V API.
 
+use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
+use crate::sigv4::Credentials;
 use bytes::Bytes;
-use hayloft_common::config::Secret;
-use hayloft_common::env::{BoxStream, Env};
+use hayloft_common::env::Env;
 use hayloft_proto::admin::ErrorBody;
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls_pki_types::ServerName;
+use hyper::{Request, StatusCode};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
-use std::fmt::Write as _;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
-use tokio_rustls::TlsConnector;
 
-/// Largest answer that is read, in bytes.
-const MAX_ANSWER: usize = 256 << 20;
-/// Longest wait for an answer, besides what a poll waits.
+const MAX_RESPONSE_BYTES: usize = 256 << 20;
+/// Timeout of a request, not counting the time that a poll waits.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// What stays as it is in a path or query.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// The header of causality tokens.
 const TOKEN: &str = "x-garage-causality-token";
 
-/// How to reach a K2V interface, and as whom.
+/// The endpoint, credentials and bucket to use.
 #[derive(Clone, Debug)]
 pub struct Access {
     /// `http[s]://HOST[:PORT]`.
     pub endpoint: String,
-    pub region: String,
-    pub access_key: String,
-    pub secret_key: Secret,
+    pub credentials: Credentials,
     pub bucket: String,
 }
 
-/// See the module's head.
+/// A client of one bucket.
 pub struct K2vClient {
     env: Env,
     access: Access,
-    /// Value of the `Host` header.
-    host: String,
-    dial: String,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    http: HttpClient,
 }
 
 /// A request before it is signed.
@@ -57,11 +41,11 @@ pub struct Call<'a> {
     pub query: Vec<(&'a str, &'a str)>,
     pub token: Option<&'a str>,
     pub body: Vec<u8>,
-    /// What the answer may take longer.
+    /// How long the server may hold the request, for polls.
     pub wait: Duration,
 }
 
-/// An answer that is no error.
+/// A successful response.
 pub struct Answer {
     pub status: StatusCode,
     pub token: Option<String>,
@@ -71,16 +55,26 @@ pub struct Answer {
 /// Why a call failed, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum K2vClientError {
-    #[error("`{0}` is not a valid K2V API address: use http[s]://HOST[:PORT]")]
-    Url(String),
     #[error("cannot reach the K2V API at {url}: {reason}. Is `[k2v_api]` in the gateway's configuration?")]
     Unreachable { url: String, reason: String },
-    #[error("the request to the K2V API at {url} timed out; a write may still have been applied")]
-    Timeout { url: String },
+    #[error("{0}; a write may still have been applied")]
+    OutcomeUnknown(HttpError),
+    #[error(transparent)]
+    Http(HttpError),
     #[error("{message} ({code})")]
     Refused { status: StatusCode, code: String, message: String },
     #[error("{url} answered {status} with a response that is not from the K2V API: is it the right port?")]
     NotK2v { url: String, status: StatusCode },
+}
+
+impl From<HttpError> for K2vClientError {
+    fn from(error: HttpError) -> Self {
+        match error {
+            HttpError::Unreachable { url, reason } => Self::Unreachable { url, reason },
+            HttpError::Timeout { .. } | HttpError::Interrupted { .. } => Self::OutcomeUnknown(error),
+            other => Self::Http(other),
+        }
+    }
 }
 
 impl K2vClientError {
@@ -98,116 +92,22 @@ impl Answer {
     }
 }
 
-fn hmac(key: &[u8], message: &str) -> Vec<u8> {
-    // HMAC takes keys of any length; the empty result could only come from a broken library, and signs nothing.
-    Hmac::<Sha256>::new_from_slice(key)
-        .map(|mac| mac.chain_update(message.as_bytes()).finalize().into_bytes().to_vec())
-        .unwrap_or_default()
-}
-
-fn encode(text: &str) -> String {
-    utf8_percent_encode(text, PLAIN).to_string()
-}
-
-/// Path and query as they are sent and signed.
-fn target(bucket: &str, call: &Call<'_>) -> (String, String) {
-    let mut path = format!("/{}", encode(bucket));
-    if let Some(key) = call.partition_key {
-        path.push('/');
-        path.push_str(&encode(key));
-    }
-    let mut pairs: Vec<(String, String)> =
-        call.query.iter().map(|(name, value)| (encode(name), encode(value))).collect();
-    pairs.sort();
-    let pairs: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-    (path, pairs.join("&"))
-}
-
-/// The headers that sign a request (signature version 4, "Signature Calculations for the Authorization Header" in the S3
-/// API reference; the service is `k2v`). `date` is `YYYYMMDD'T'HHMMSS'Z'`.
-fn sign(access: &Access, host: &str, call: &Call<'_>, date: &str) -> Vec<(&'static str, String)> {
-    let (path, query) = target(&access.bucket, call);
-    let hash = hex::encode(Sha256::digest(&call.body));
-    let mut headers = vec![
-        ("host", host.to_owned()),
-        ("x-amz-content-sha256", hash.clone()),
-        ("x-amz-date", date.to_owned()),
-    ];
-    if let Some(token) = call.token {
-        headers.push((TOKEN, token.to_owned()));
-    }
-    headers.sort_unstable();
-    let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
-    let mut canonical = format!("{}\n{path}\n{query}\n", call.method);
-    for (name, value) in &headers {
-        // Writing to a string cannot fail.
-        let _ = writeln!(canonical, "{name}:{value}");
-    }
-    let _ = write!(canonical, "\n{names}\n{hash}");
-    let day = date.get(..8).unwrap_or(date);
-    let scope = format!("{day}/{}/k2v/aws4_request", access.region);
-    let to_sign =
-        format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical.as_bytes())));
-    let mut key = hmac(format!("AWS4{}", access.secret_key.expose()).as_bytes(), day);
-    for part in [access.region.as_str(), "k2v", "aws4_request"] {
-        key = hmac(&key, part);
-    }
-    let signature = hex::encode(hmac(&key, &to_sign));
-    let authorization = format!(
-        "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={names}, Signature={signature}",
-        access.access_key
-    );
-    headers.push(("authorization", authorization));
-    headers
-}
-
-/// Trusts the system's certificates.
-fn connector() -> Result<TlsConnector, rustls::Error> {
-    let mut roots = rustls::RootCertStore::empty();
-    for certificate in rustls_native_certs::load_native_certs().certs {
-        // The system's store may hold certificates that rustls does not understand: those stay untrusted.
-        let _ = roots.add(certificate);
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
-}
-
 impl K2vClient {
-    pub fn new(env: Env, access: Access) -> Result<Self, K2vClientError> {
-        let bad = || K2vClientError::Url(access.endpoint.clone());
-        let uri: Uri = access.endpoint.trim_end_matches('/').parse().map_err(|_| bad())?;
-        let authority = uri.authority().filter(|_| uri.path() == "/").ok_or_else(bad)?;
-        let (tls, port) = match uri.scheme_str() {
-            Some("http") => (None, 80),
-            Some("https") => {
-                let name = authority.host().trim_matches(['[', ']']).to_owned();
-                let name = ServerName::try_from(name).map_err(|_| bad())?;
-                (Some((connector().map_err(|_| bad())?, name)), 443)
-            }
-            _ => return Err(bad()),
-        };
-        Ok(Self {
-            host: authority.as_str().to_owned(),
-            dial: format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(port)),
-            env,
-            tls,
-            access,
-        })
+    /// See [`HttpClient::new`] for `ca_cert`.
+    pub fn new(env: Env, access: Access, ca_cert: Option<&Path>) -> Result<Self, SetupError> {
+        Ok(Self { http: HttpClient::new(env.clone(), &access.endpoint, ca_cert)?, env, access })
     }
 
     pub fn url(&self) -> &str {
-        &self.access.endpoint
+        self.http.url()
     }
 
-    /// Sends a call. An answer of 400 or more is an error.
+    /// Sends a call. A status of 400 or more is an error.
     pub async fn send(&self, call: Call<'_>) -> Result<Answer, K2vClientError> {
-        let timeout = TIMEOUT + call.wait;
-        let timed_out = |_| K2vClientError::Timeout { url: self.url().to_owned() };
-        let answer = tokio::time::timeout(timeout, self.exchange(call)).await.map_err(timed_out)??;
+        let limits = Limits { timeout: TIMEOUT + call.wait, max_response_bytes: MAX_RESPONSE_BYTES };
+        let response = self.http.send(self.request(call)?, limits).await?;
+        let token = http::header(&response, TOKEN);
+        let answer = Answer { status: response.status(), token, body: response.into_body() };
         if answer.status.as_u16() < 400 {
             return Ok(answer);
         }
@@ -220,78 +120,53 @@ impl K2vClient {
         }
     }
 
-    async fn exchange(&self, call: Call<'_>) -> Result<Answer, K2vClientError> {
-        let unreachable = |error: &dyn std::fmt::Display| K2vClientError::Unreachable {
-            url: self.url().to_owned(),
-            reason: error.to_string(),
-        };
-        let stream = self.env.net.dial(&self.dial).await.map_err(|e| unreachable(&e))?;
-        let stream: BoxStream = match &self.tls {
-            None => stream,
-            Some((tls, name)) => {
-                Box::new(tls.connect(name.clone(), stream).await.map_err(|e| unreachable(&e))?)
-            }
-        };
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|e| unreachable(&e))?;
-        let task = self.env.spawn("k2v connection", async move {
-            // Its error reaches whoever waits for the answer.
-            let _ = connection.await;
-        });
-        let request = self.request(call).map_err(|e| unreachable(&e))?;
-        let answer = sender.send_request(request).await.map_err(|e| unreachable(&e))?;
-        let status = answer.status();
-        let token = answer.headers().get(TOKEN).and_then(|token| token.to_str().ok()).map(str::to_owned);
-        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
-        let body = body.map_err(|e| unreachable(&e))?.to_bytes();
-        drop(task);
-        Ok(Answer { status, token, body })
-    }
-
-    fn request(&self, call: Call<'_>) -> anyhow::Result<Request<Full<Bytes>>> {
-        let now = jiff::Timestamp::from_microsecond(i64::try_from(self.env.wall_micros())?)?;
-        let date = now.strftime("%Y%m%dT%H%M%SZ").to_string();
-        let (path, query) = target(&self.access.bucket, &call);
-        let mut request = Request::builder().method(call.method).uri(format!("{path}?{query}"));
-        for (name, value) in sign(&self.access, &self.host, &call, &date) {
-            request = request.header(name, value);
+    fn request(&self, call: Call<'_>) -> Result<Request<Bytes>, HttpError> {
+        let key = call.partition_key.map(|key| format!("/{}", encode(key))).unwrap_or_default();
+        let path = format!("/{}{key}", encode(&self.access.bucket));
+        let mut request = self.http.request(call.method, &path, &call.query);
+        if let Some(token) = call.token {
+            request = request.header(TOKEN, token);
         }
-        Ok(request.body(Full::new(call.body.into()))?)
+        let mut request = request.body(call.body.into())?;
+        self.access.credentials.sign(&mut request, "k2v", self.env.wall_millis())?;
+        Ok(request)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::config::Secret;
 
-    #[test]
-    fn keys_are_encoded_and_the_query_is_sorted() {
-        let call = Call {
-            partition_key: Some("a/b ü"),
-            query: vec![("sort_key", "x&y"), ("causality_token", "t")],
-            ..Call::default()
-        };
-        let (path, query) = target("bucket", &call);
-        assert_eq!(
-            (path.as_str(), query.as_str()),
-            ("/bucket/a%2Fb%20%C3%BC", "causality_token=t&sort_key=x%26y")
-        );
-        assert_eq!(target("bucket", &Call::default()), ("/bucket".into(), String::new()));
-        assert_eq!(target("bucket", &Call { partition_key: Some(""), ..Call::default() }).0, "/bucket/");
+    fn client(endpoint: &str) -> Result<K2vClient, SetupError> {
+        let credentials =
+            Credentials { region: "r".into(), access_key: "k".into(), secret_key: Secret::new("s") };
+        K2vClient::new(
+            Env::real(),
+            Access { endpoint: endpoint.into(), credentials, bucket: "bucket".into() },
+            None,
+        )
     }
 
     #[test]
-    fn addresses_that_cannot_be_used_are_told() {
-        let access = |endpoint: &str| Access {
-            endpoint: endpoint.into(),
-            region: "r".into(),
-            access_key: "k".into(),
-            secret_key: Secret::new("s"),
-            bucket: "b".into(),
+    fn keys_are_encoded_and_the_query_is_sorted() {
+        let uri = |partition_key, query| {
+            let call = Call { method: "GET", partition_key, query, ..Call::default() };
+            client("http://a").unwrap().request(call).unwrap().uri().to_string()
         };
+        assert_eq!(
+            uri(Some("a/b ü"), vec![("sort_key", "x&y"), ("causality_token", "t")]),
+            "/bucket/a%2Fb%20%C3%BC?causality_token=t&sort_key=x%26y"
+        );
+        assert_eq!(uri(None, vec![]), "/bucket");
+        assert_eq!(uri(Some(""), vec![]), "/bucket/");
+    }
+
+    #[test]
+    fn invalid_addresses_are_rejected() {
         for bad in ["", "a:1", "ftp://a", "http://a/b"] {
-            assert!(matches!(K2vClient::new(Env::real(), access(bad)), Err(K2vClientError::Url(_))), "{bad}");
+            assert!(matches!(client(bad), Err(SetupError::Url(_))), "{bad}");
         }
-        assert!(K2vClient::new(Env::real(), access("http://127.0.0.1:3904/")).is_ok());
+        assert!(client("http://127.0.0.1:3904/").is_ok());
     }
 }

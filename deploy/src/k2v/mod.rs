@@ -1,4 +1,4 @@
-//! `hayloft k2v`: items of the key-value interface, for a person at a terminal. It speaks K2V, not the admin interface.
+//! `hayloft k2v`: reads and writes key-value items from the terminal, through the K2V API.
 
 mod client;
 mod options;
@@ -6,5 +6,5 @@ mod run;
 mod show;
 
 pub use client::{Access, Call, K2vClient, K2vClientError};
-pub use options::{BatchCommand, K2vCommand, K2vOptions, Place, Range};
+pub use options::{BatchCommand, K2vCommand, K2vOptions, Range, Target};
 pub use run::run;

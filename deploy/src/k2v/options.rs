@@ -1,20 +1,21 @@
-//! What can be asked of `hayloft k2v`, and where it finds the items.
+//! The subcommands and options of `hayloft k2v`.
 
 use super::client::Access;
 use crate::cluster_file::ClusterFile;
+use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::config::size::{TimeUnit, parse_whole};
 use hayloft_common::config::{EnvVars, Secret};
 use std::path::{Path, PathBuf};
 
-/// The region of gateways that say nothing else.
+/// The gateways' default region.
 const REGION: &str = "hayloft";
 
 /// Where the items are. Each setting is taken from the option, then from the file that `--cluster` names, then from
 /// the environment.
 #[derive(Args, Debug, Default)]
-pub struct Place {
+pub struct Target {
     /// K2V API of a gateway, as http[s]://HOST[:PORT] [env: K2V_ENDPOINT]
     #[arg(long, global = true, value_name = "URL")]
     endpoint: Option<String>,
@@ -33,7 +34,7 @@ pub struct Place {
 #[derive(Args, Debug)]
 pub struct K2vOptions {
     #[command(flatten)]
-    pub place: Place,
+    pub target: Target,
     #[command(subcommand)]
     pub command: K2vCommand,
 }
@@ -154,7 +155,7 @@ pub enum BatchCommand {
     },
 }
 
-impl Place {
+impl Target {
     /// What the options, the cluster file and the environment say together.
     pub(super) fn access(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?;
@@ -189,7 +190,8 @@ impl Place {
                     .context("the secret of the access key is missing: set AWS_SECRET_ACCESS_KEY")?,
             ),
         };
-        Ok(Access { endpoint, region, access_key, secret_key: Secret::new(secret_key), bucket })
+        let credentials = Credentials { region, access_key, secret_key: Secret::new(secret_key) };
+        Ok(Access { endpoint, credentials, bucket })
     }
 }
 
@@ -206,14 +208,17 @@ mod tests {
             "AWS_SECRET_ACCESS_KEY" => Some("s3cr3t".to_owned()),
             _ => None,
         };
-        let place = Place { bucket: Some("other".into()), ..Place::default() };
-        let access = place.access(None, &env).unwrap();
+        let target = Target { bucket: Some("other".into()), ..Target::default() };
+        let access = target.access(None, &env).unwrap();
         assert_eq!((access.endpoint.as_str(), access.bucket.as_str()), ("http://a:1", "other"));
-        assert_eq!((access.region.as_str(), access.access_key.as_str()), ("hayloft", "GK1"));
-        let error = place.access(None, &|_| None).unwrap_err().to_string();
+        assert_eq!(
+            (access.credentials.region.as_str(), access.credentials.access_key.as_str()),
+            ("hayloft", "GK1")
+        );
+        let error = target.access(None, &|_| None).unwrap_err().to_string();
         assert!(error.contains("--endpoint"), "{error}");
         let some = |name: &str| env(name).filter(|_| !name.starts_with("AWS_SECRET"));
-        let error = place.access(None, &some).unwrap_err().to_string();
+        let error = target.access(None, &some).unwrap_err().to_string();
         assert!(error.contains("AWS_SECRET_ACCESS_KEY"), "{error}");
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Longest value or batch that is read from a file or standard input, in bytes.
 const MAX_INPUT: u64 = 64 << 20;
 
-/// Writes to standard output. A closed pipe (`| head`) is no failure of ours.
+/// Writes to standard output. A closed pipe (`| head`) is not an error.
 fn print(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(bytes).and_then(|()| out.flush());
@@ -39,9 +39,14 @@ impl Output {
 }
 
 /// Runs a command. `cluster`: the file that `hayloft dev` wrote.
-pub async fn run(options: &K2vOptions, cluster: Option<&Path>, json: bool) -> anyhow::Result<()> {
+pub async fn run(
+    options: &K2vOptions,
+    cluster: Option<&Path>,
+    ca_cert: Option<&Path>,
+    json: bool,
+) -> anyhow::Result<()> {
     let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let client = K2vClient::new(Env::real(), options.place.access(cluster, &env)?)?;
+    let client = K2vClient::new(Env::real(), options.target.access(cluster, &env)?, ca_cert)?;
     let out = Output { json };
     match &options.command {
         K2vCommand::Read { partition_key, sort_key } => read(&client, partition_key, sort_key, &out).await,
@@ -184,18 +189,12 @@ async fn index(
     out.either(&answer, &(show::index(&keys) + &more(&answer)))
 }
 
-/// How to see what was left out.
+/// A hint for fetching the next page.
 fn more(page: &Value) -> String {
     let Some(next) = page["nextStart"].as_str() else { return String::new() };
     match shown(next) {
-        Cow::Borrowed(next) => format!(
-            "There is more: --start {}
-",
-            quoted(next)
-        ),
-        Cow::Owned(_) => "There is more: give `--start` what `--json` shows as `nextStart`
-"
-        .to_owned(),
+        Cow::Borrowed(next) => format!("More results: --start {}\n", quoted(next)),
+        Cow::Owned(_) => "More results: pass the `nextStart` that --json shows to --start\n".to_owned(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! Who waits looks rarely: at random times, at most 15 s apart, and when the lease may be over.
 
 use super::state::{LockState, NotALock, Replaces, Seen, Step, Watch, holds_until};
+use crate::ctl::table::shown;
 use hayloft_common::env::{BackOff, Env};
 use std::time::Duration;
 
@@ -20,10 +21,10 @@ const RELEASE_TRIES: usize = 5;
 pub enum LockError {
     #[error(transparent)]
     NotALock(#[from] NotALock),
-    /// Refused for good: no right, no bucket, a wrong key.
+    /// A permanent failure: access denied, no such bucket, a wrong key, an untrusted certificate.
     #[error("{0}")]
     Refused(String),
-    /// Whether it was done is not known, or not done for now.
+    /// A transient failure. From [`Object::put`] it means that the request was not sent.
     #[error("{0}")]
     Unavailable(String),
 }
@@ -126,11 +127,17 @@ impl<O: Object> Lock<O> {
         let mut watch = Watch::new(&token);
         let start = self.env.now();
         let mut looks = 0;
+        let mut has_warned = false;
         loop {
             looks += 1;
             let step = match self.object.get().await {
                 Ok(seen) => Some(watch.look(seen.as_ref(), self.env.now())),
-                Err(LockError::Unavailable(_)) => None,
+                Err(LockError::Unavailable(why)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        eprintln!("hayloft: warning: cannot read the lock: {}", shown(&why));
+                    }
+                    None
+                }
                 Err(error) => return Err(error),
             };
             let pause = PAUSE.wait(looks);
@@ -139,10 +146,11 @@ impl<O: Object> Lock<O> {
                 Some(Step::Take { replaces, fence }) => {
                     let state = self.fresh(LockState::held(fence, &token, &want.owner, want.lease));
                     let sent = self.env.now();
-                    if let Wrote::Written(etag) = self.object.put(&replaces, &state).await? {
-                        return Ok(Some(Held { etag, state, sent }));
+                    match self.object.put(&replaces, &state).await {
+                        Ok(Wrote::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
+                        Ok(_) | Err(LockError::Unavailable(_)) => sleep = self.random(RETRY),
+                        Err(error) => return Err(error),
                     }
-                    sleep = self.random(RETRY);
                 }
                 Some(Step::Wait { until }) => {
                     // Not all at once when it is over.
@@ -202,10 +210,15 @@ impl<O: Object> Lock<O> {
             let renewed = async {
                 loop {
                     tokio::time::sleep(pause).await;
-                    match self.renew(held).await? {
-                        Renewed::Yes => return Ok(None),
-                        Renewed::Lost => return Ok(Some("another client has acquired the lock".to_owned())),
-                        Renewed::Unknown(_) => pause = RETRY + self.random(RETRY),
+                    match self.renew(held).await {
+                        Ok(Renewed::Yes) => return Ok(None),
+                        Ok(Renewed::Lost) => {
+                            return Ok(Some("another client has acquired the lock".to_owned()));
+                        }
+                        Ok(Renewed::Unknown(_)) | Err(LockError::Unavailable(_)) => {
+                            pause = RETRY + self.random(RETRY);
+                        }
+                        Err(error) => return Err(error),
                     }
                 }
             };
@@ -226,10 +239,11 @@ impl<O: Object> Lock<O> {
             match self.object.get().await {
                 Ok(Some(Seen { etag, state })) if state.token.as_deref() == Some(token) => {
                     let free = self.fresh(state.free(token));
-                    match self.object.put(&Replaces::Etag(etag), &free).await? {
-                        Wrote::Written(_) => return Ok(true),
-                        Wrote::Refused => {}
-                        Wrote::Unknown(why) => last = why,
+                    match self.object.put(&Replaces::Etag(etag), &free).await {
+                        Ok(Wrote::Written(_)) => return Ok(true),
+                        Ok(Wrote::Refused) => {}
+                        Ok(Wrote::Unknown(why)) | Err(LockError::Unavailable(why)) => last = why,
+                        Err(error) => return Err(error),
                     }
                 }
                 // Given back before, by a try whose answer was lost.

@@ -6,41 +6,41 @@
 mod command;
 mod exit;
 pub mod holder;
-pub mod s3;
+mod s3;
 pub mod state;
 
 pub use command::FENCE;
 pub use exit::{Exit, LOST, NOT_ACQUIRED};
 
 use crate::cluster_file::ClusterFile;
+use crate::s3::{Access, S3Object};
+use crate::sigv4::Credentials;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
 use holder::{Held, Lock, Renewed, Want};
-use s3::{Access, S3Object};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Longest wait for the answer to a request.
-const REQUEST: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Commands about locks. They exit with 75 if the lock could not be had in time, with 76 if it is not, or no longer, ours
+/// Commands about locks. They exit with 75 if the lock was not acquired in time, and with 76 if it is not held or was lost
 #[derive(Subcommand, Debug)]
 pub enum LockCommand {
     /// Acquire a lock, and print its fencing number and the token needed to renew or release it
     Acquire {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         #[command(flatten)]
         wait: Wait,
     },
     /// Renew a lock's lease
     Renew {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// The token that `acquire` printed
         #[arg(long, value_name = "TOKEN")]
         token: String,
@@ -48,7 +48,7 @@ pub enum LockCommand {
     /// Release a lock
     Release {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         /// The token that `acquire` printed
         #[arg(long, value_name = "TOKEN")]
         token: String,
@@ -57,7 +57,7 @@ pub enum LockCommand {
     /// killed if the lock is lost. Its exit code is passed on
     Run {
         #[command(flatten)]
-        place: Place,
+        target: Target,
         #[command(flatten)]
         wait: Wait,
         /// The command and its arguments, after `--`
@@ -68,9 +68,9 @@ pub enum LockCommand {
 
 /// Where a lock is.
 #[derive(Args, Debug)]
-pub struct Place {
+pub struct Target {
     /// The lock object, as BUCKET/KEY
-    #[arg(value_name = "BUCKET/KEY", value_parser = parse_place)]
+    #[arg(value_name = "BUCKET/KEY", value_parser = parse_location)]
     lock: (String, String),
     /// S3 endpoint, as http[s]://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: that of --cluster]
     #[arg(long, value_name = "URL")]
@@ -79,12 +79,12 @@ pub struct Place {
     /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --cluster
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Additional CA certificates to trust, in a PEM file
-    #[arg(long, value_name = "FILE")]
+    /// Alias of --ca-cert
+    #[arg(long, hide = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
 
-/// How a lock is wanted.
+/// Options for acquiring a lock.
 #[derive(Args, Debug)]
 pub struct Wait {
     /// How long the lock lasts without being renewed, such as 30s; 2s to 24h
@@ -98,7 +98,7 @@ pub struct Wait {
     owner: Option<String>,
 }
 
-fn parse_place(text: &str) -> Result<(String, String), String> {
+fn parse_location(text: &str) -> Result<(String, String), String> {
     let text = text.strip_prefix("s3://").unwrap_or(text);
     match text.split_once('/') {
         Some((bucket, key)) if !bucket.is_empty() && !key.is_empty() => Ok((bucket.into(), key.into())),
@@ -117,7 +117,7 @@ fn parse_lease(text: &str) -> Result<Duration, String> {
 /// How to look up a variable of the environment; a test has its own.
 type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-impl Place {
+impl Target {
     /// Options come first, then the cluster file, then the environment: an option of this very call must win.
     fn access(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
@@ -137,17 +137,25 @@ impl Place {
             .or_else(|| Some((env("AWS_ACCESS_KEY_ID")?, env("AWS_SECRET_ACCESS_KEY")?)));
         let (access_key, secret_key) =
             key.context("no access key is given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        Ok(Access { endpoint, region, access_key, secret_key: Secret::new(secret_key) })
+        Ok(Access {
+            endpoint,
+            credentials: Credentials { region, access_key, secret_key: Secret::new(secret_key) },
+        })
     }
 
-    /// `lease`: requests must not take longer than a good part of it.
-    fn lock(&self, cluster: Option<&Path>, lease: Option<Duration>) -> anyhow::Result<Lock<S3Object>> {
+    /// Requests time out after at most a quarter of `lease`, which leaves time to retry a renewal.
+    fn lock(
+        &self,
+        cluster: Option<&Path>,
+        ca_cert: Option<&Path>,
+        lease: Option<Duration>,
+    ) -> anyhow::Result<Lock<S3Object>> {
         let vars = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let access = self.access(cluster, &vars)?;
         let env = Env::real();
-        let timeout = lease.map_or(REQUEST, |lease| REQUEST.min(lease / 4));
+        let timeout = lease.map_or(REQUEST_TIMEOUT, |lease| REQUEST_TIMEOUT.min(lease / 4));
         let at = (self.lock.0.as_str(), self.lock.1.as_str());
-        let object = S3Object::new(env.clone(), access, self.ca_file.as_deref(), at, timeout)?;
+        let object = S3Object::new(env.clone(), access, self.ca_file.as_deref().or(ca_cert), at, timeout)?;
         Ok(Lock { env, object })
     }
 }
@@ -175,17 +183,22 @@ fn report(held: &Held, as_json: bool) -> anyhow::Result<String> {
 }
 
 /// Runs a command. `cluster`: the file of a cluster that `hayloft dev` runs.
-pub async fn run(command: &LockCommand, cluster: Option<&Path>, as_json: bool) -> anyhow::Result<Exit> {
+pub async fn run(
+    command: &LockCommand,
+    cluster: Option<&Path>,
+    ca_cert: Option<&Path>,
+    as_json: bool,
+) -> anyhow::Result<Exit> {
     match command {
-        LockCommand::Acquire { place, wait } => {
-            match place.lock(cluster, Some(wait.lease))?.acquire(&wait.want()).await? {
+        LockCommand::Acquire { target, wait } => {
+            match target.lock(cluster, ca_cert, Some(wait.lease))?.acquire(&wait.want()).await? {
                 Some(held) => println!("{}", report(&held, as_json)?),
                 None => return Ok(Exit::not_acquired()),
             }
             Ok(Exit::ok())
         }
-        LockCommand::Renew { place, token } => {
-            let lock = place.lock(cluster, None)?;
+        LockCommand::Renew { target, token } => {
+            let lock = target.lock(cluster, ca_cert, None)?;
             let Some(mut held) = lock.find(token).await? else { return Ok(Exit::lost()) };
             match lock.renew(&mut held).await? {
                 Renewed::Yes => println!("{}", report(&held, as_json)?),
@@ -194,12 +207,12 @@ pub async fn run(command: &LockCommand, cluster: Option<&Path>, as_json: bool) -
             }
             Ok(Exit::ok())
         }
-        LockCommand::Release { place, token } => {
-            let released = place.lock(cluster, None)?.release(token).await?;
+        LockCommand::Release { target, token } => {
+            let released = target.lock(cluster, ca_cert, None)?.release(token).await?;
             Ok(if released { Exit::ok() } else { Exit::lost() })
         }
-        LockCommand::Run { place, wait, words } => {
-            let lock = place.lock(cluster, Some(wait.lease))?;
+        LockCommand::Run { target, wait, words } => {
+            let lock = target.lock(cluster, ca_cert, Some(wait.lease))?;
             command::run(&lock, &wait.want(), words).await
         }
     }
@@ -211,10 +224,10 @@ mod tests {
 
     #[test]
     fn places_and_leases_are_read_as_people_write_them() {
-        let place = Ok(("b".to_owned(), "k/l".to_owned()));
-        assert_eq!((parse_place("b/k/l"), parse_place("s3://b/k/l")), (place.clone(), place));
+        let target = Ok(("b".to_owned(), "k/l".to_owned()));
+        assert_eq!((parse_location("b/k/l"), parse_location("s3://b/k/l")), (target.clone(), target));
         for bad in ["b", "b/", "/k", "s3://", ""] {
-            assert!(parse_place(bad).is_err(), "{bad}");
+            assert!(parse_location(bad).is_err(), "{bad}");
         }
         assert_eq!(parse_lease("2s"), Ok(Duration::from_secs(2)));
         assert!(parse_lease("1999ms").is_err() && parse_lease("25h").is_err() && parse_lease("x").is_err());
@@ -222,26 +235,30 @@ mod tests {
 
     #[test]
     fn options_win_over_the_environment_and_what_is_missing_is_named() {
-        let mut place = Place { lock: ("b".into(), "k".into()), endpoint: None, region: None, ca_file: None };
+        let mut target =
+            Target { lock: ("b".into(), "k".into()), endpoint: None, region: None, ca_file: None };
         let env = |name: &str| match name {
             "AWS_ENDPOINT_URL" => Some("http://env:1".to_owned()),
             "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" | "AWS_DEFAULT_REGION" => Some(name.to_lowercase()),
             _ => None,
         };
-        let access = place.access(None, &env).unwrap();
+        let access = target.access(None, &env).unwrap();
         assert_eq!(
-            (access.endpoint.as_str(), access.region.as_str()),
+            (access.endpoint.as_str(), access.credentials.region.as_str()),
             ("http://env:1", "aws_default_region")
         );
-        assert_eq!(access.secret_key.expose(), "aws_secret_access_key");
-        place.endpoint = Some("http://option:1".into());
-        place.region = Some("mars".into());
-        let access = place.access(None, &env).unwrap();
-        assert_eq!((access.endpoint.as_str(), access.region.as_str()), ("http://option:1", "mars"));
-        let error = place.access(None, &|_| None).unwrap_err().to_string();
+        assert_eq!(access.credentials.secret_key.expose(), "aws_secret_access_key");
+        target.endpoint = Some("http://option:1".into());
+        target.region = Some("mars".into());
+        let access = target.access(None, &env).unwrap();
+        assert_eq!(
+            (access.endpoint.as_str(), access.credentials.region.as_str()),
+            ("http://option:1", "mars")
+        );
+        let error = target.access(None, &|_| None).unwrap_err().to_string();
         assert!(error.contains("AWS_ACCESS_KEY_ID"), "{error}");
-        place.endpoint = None;
-        let error = place.access(None, &|_| None).unwrap_err().to_string();
+        target.endpoint = None;
+        let error = target.access(None, &|_| None).unwrap_err().to_string();
         assert!(error.contains("--endpoint"), "{error}");
     }
 }

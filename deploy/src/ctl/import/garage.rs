@@ -1,4 +1,4 @@
-//! Garage, through its admin interface, version 2: it speaks as ours does.
+//! Garage, through version 2 of its admin API, which ours is compatible with.
 
 use super::plan::{Bucket, Key, Plan, Reader};
 use super::steps::How;
@@ -15,10 +15,10 @@ const MAX_NAME: usize = 63;
 /// Characters of a bucket's id that make its name unique.
 const ID_SUFFIX: usize = 12;
 
-/// Where it is.
+/// Options of `hayloft import garage`.
 #[derive(Args, Debug)]
 pub struct Options {
-    /// Its admin interface, as http://HOST:PORT
+    /// Garage's admin API, as http[s]://HOST:PORT
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:3903")]
     url: String,
     /// File that holds its admin token
@@ -47,9 +47,9 @@ struct Shown {
     quotas: Quotas,
 }
 
-pub(super) async fn plan(options: &Options) -> anyhow::Result<Plan> {
+pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<Plan> {
     let token = Secret::new(read_secret_file(&options.token_file, false)?);
-    let garage = Client::new(&options.url, Some(&token))?;
+    let garage = client.for_other(&options.url, &token)?;
     let mut plan = Plan::default();
     let keys: Vec<KeyListItem> = read(Endpoint::ListKeys, &garage.get(Endpoint::ListKeys, &[]).await?)?;
     for key in keys {

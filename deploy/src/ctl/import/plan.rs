@@ -31,7 +31,7 @@ pub(super) struct Reader {
     pub(super) rank: usize,
 }
 
-/// A bucket, with who may do what.
+/// A bucket, with its settings and permissions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Bucket {
     pub(super) name: String,
@@ -39,7 +39,7 @@ pub(super) struct Bucket {
     pub(super) aliases: Vec<String>,
     pub(super) quotas: Quotas,
     pub(super) website: Option<WebsiteAccess>,
-    /// By their names in the admin interface.
+    /// By their names in the admin API.
     pub(super) settings: BTreeMap<String, Value>,
     /// By key id.
     pub(super) rights: BTreeMap<String, BucketPermissions>,

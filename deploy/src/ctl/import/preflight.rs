@@ -2,7 +2,9 @@
 
 use super::plan::{Bucket, Key, Plan, Reader};
 use crate::client::{Client, ClientError, read};
-use crate::lock::s3::{Access, S3Object};
+use crate::http::HttpError;
+use crate::s3::{Access, S3Error, S3Object};
+use crate::sigv4::Credentials;
 use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
 use hayloft_common::schema::KeyId;
@@ -110,15 +112,23 @@ pub(super) async fn probe<'a>(
     for reader in &bucket.readers {
         let access = Access {
             endpoint: endpoint.to_owned(),
-            region: region.to_owned(),
-            access_key: reader.key.id.clone(),
-            secret_key: Secret::new(reader.key.secret.clone()),
+            credentials: Credentials {
+                region: region.to_owned(),
+                access_key: reader.key.id.clone(),
+                secret_key: Secret::new(reader.key.secret.clone()),
+            },
         };
-        // A GET without an object key is a listing.
+        // A GET without an object key is a listing. `--ca-cert` does not apply, because the gateways will not have it.
         let listing = S3Object::new(Env::real(), access, None, (&reader.bucket, ""), PROBE_TIMEOUT)
             .map_err(|error| format!("{error:#}"))?;
         match listing.touch(None).await {
             Ok(()) => return Ok(reader),
+            Err(S3Error::Http(HttpError::UntrustedCertificate { url })) => {
+                return Err(format!(
+                    "the certificate of {url} is not issued by a trusted CA. Install the CA on this machine and the gateways, \
+                     or use `hayloft bucket origin set --ca-file`"
+                ));
+            }
             Err(error) => why = format!("listing it with the key {} failed: {error}", reader.key.id),
         }
     }

@@ -12,6 +12,8 @@ struct Memory {
     /// Writes whose answers get lost: of those to come, this many, done or not by turns.
     lose: u64,
     down: bool,
+    /// This many of the next writes fail to connect.
+    unsent: u64,
 }
 
 #[derive(Clone, Default)]
@@ -33,6 +35,10 @@ impl Object for Shared {
         let mut memory = self.0.lock();
         if memory.down {
             return Ok(Wrote::Unknown("down".into()));
+        }
+        if memory.unsent > 0 {
+            memory.unsent -= 1;
+            return Err(LockError::Unavailable("connection refused".into()));
         }
         let lost = memory.lose > 0;
         if lost {
@@ -176,4 +182,17 @@ async fn of_many_who_want_it_each_gets_it_once() {
     };
     tokio::join!(client(), client(), client(), client(), client(), client(), client(), client());
     assert_eq!(inside.into_inner().1, (1..=8).collect::<Vec<_>>());
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_could_not_be_sent_are_retried() {
+    let (env, object) = (env(), Shared::default());
+    let one = lock(&env, &object);
+    object.0.lock().unsent = 2;
+    let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
+    object.0.lock().unsent = 2;
+    let kept = tokio::time::timeout(Duration::from_mins(2), one.keep(&mut held)).await;
+    assert!(kept.is_err() && object.0.lock().unsent == 0, "{kept:?}");
+    object.0.lock().unsent = 2;
+    assert!(one.release(held.token()).await.unwrap());
 }

@@ -1,0 +1,68 @@
+//! Errors of the HTTP client, and what each proves about the request.
+
+use hayloft_common::config::size::format_duration;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Why a client cannot be created.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error("`{0}` is not a valid address: use http://HOST[:PORT] or https://HOST[:PORT]")]
+    Url(String),
+    #[error(
+        "cannot use {} as a CA certificate: {reason}. Give a PEM file with a line -----BEGIN CERTIFICATE-----",
+        path.display()
+    )]
+    CaCert { path: PathBuf, reason: String },
+    #[error("cannot set up TLS: {0}")]
+    Tls(rustls::Error),
+}
+
+/// Why a request got no complete response.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    #[error("cannot build the request: {0}. Check the access key, region and tokens for control characters")]
+    InvalidRequest(String),
+    #[error("cannot reach {url}: {reason}")]
+    Unreachable { url: String, reason: String },
+    #[error(
+        "the certificate of {url} is not issued by a trusted CA. Pass the certificate of your private CA, or the server's \
+         self-signed certificate, with --ca-cert FILE or HAYLOFT_CA_CERT"
+    )]
+    UntrustedCertificate { url: String },
+    #[error("the certificate of {url} was rejected: {advice}")]
+    InvalidCertificate { url: String, advice: String },
+    #[error("{url} does not use TLS: use http://, or the port that has a certificate")]
+    NotTls { url: String },
+    #[error("the response from {url} is not HTTP: check the port, and use https:// if it has TLS")]
+    NotHttp { url: String },
+    #[error("the connection to {url} broke before the response was complete: {reason}")]
+    Interrupted { url: String, reason: String },
+    #[error("{url} did not respond within {}", format_duration(*limit))]
+    Timeout { url: String, limit: Duration },
+}
+
+impl HttpError {
+    /// Whether the server may have received and executed the request.
+    pub fn may_have_been_sent(&self) -> bool {
+        match self {
+            Self::InvalidRequest(_)
+            | Self::Unreachable { .. }
+            | Self::UntrustedCertificate { .. }
+            | Self::InvalidCertificate { .. }
+            | Self::NotTls { .. } => false,
+            Self::NotHttp { .. } | Self::Interrupted { .. } | Self::Timeout { .. } => true,
+        }
+    }
+
+    /// Whether a retry may succeed without a change of configuration.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Interrupted { .. } | Self::Timeout { .. })
+    }
+}
+
+impl From<hyper::http::Error> for HttpError {
+    fn from(error: hyper::http::Error) -> Self {
+        Self::InvalidRequest(error.to_string())
+    }
+}
