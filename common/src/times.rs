@@ -1,7 +1,7 @@
 //! The times on which safety rests, and how they relate (checked when compiled).
 //!
 //! Two arguments need them. *Nothing deleted comes back*: a tombstone is forgotten only when whatever was read before it stood
-//! everywhere can't be written any more (`common/docs/garbage.md`, "Tombstones"). *No acknowledged object
+//! everywhere can't be written any more (`common/docs/garbage-collection.md`, "Tombstones"). *No acknowledged object
 //! lacks its blocks*: references of a version that was never committed are given up only when nobody can commit it any more
 //! (the same page, "References of uncommitted versions").
 

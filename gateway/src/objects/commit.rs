@@ -14,7 +14,7 @@
 //! 5. `committed` determines which attempt took effect, and deletes any versions that the others created.
 //!
 //! In two cases a version gets a new id and new block references before it is sent. References that are no longer fresh
-//! may be garbage collected at any moment (`common/docs/garbage.md`, "References of uncommitted versions"). And without
+//! may be garbage collected at any moment (`common/docs/garbage-collection.md`, "References of uncommitted versions"). And without
 //! versioning, a node that stored an earlier attempt and then saw a newer row has begun to delete that id's references.
 
 use super::displace::{id_written, is_in_place, kept_row};

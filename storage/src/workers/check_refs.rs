@@ -10,7 +10,7 @@
 //!
 //! A reference that another node saw renewed later is looked at again when *that* renewal is old enough: it gets the
 //! other's date, not the present one, which the other would take for a renewal in its turn, and so on for ever.
-//! Why all this is safe: `common/docs/garbage.md`, "References of uncommitted versions".
+//! Why all this is safe: `common/docs/garbage-collection.md`, "References of uncommitted versions".
 
 use super::drop_versions::note;
 use super::queue_reader::{Most, QueueReader, Turn};

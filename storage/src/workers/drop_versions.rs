@@ -3,7 +3,7 @@
 //! The nodes that hold the row queue the work in the row's own transaction. A version's references go only after it is
 //! certain that it can't be the present one again (`versions::superseded`, `kept_versions`), parts only after it is certain that
 //! their upload is closed and, if it was completed, that the object stands on a write quorum. All of it may be done twice,
-//! or be cut short and begun again. Why that is safe: `common/docs/garbage.md`, "References of replaced versions".
+//! or be cut short and begun again. Why that is safe: `common/docs/garbage-collection.md`, "References of replaced versions".
 
 use super::kept_versions::fates;
 use super::members::{ask_all, members};

@@ -3,7 +3,7 @@
 //! A tombstone goes when every node that takes part in its partition said that it holds just this row, said so again after
 //! a while in which all that was under way came to its end, and the layout did not move from the first question to the
 //! last removal. One node that does not answer keeps it. Why no deleted row can come back:
-//! `common/docs/garbage.md`, "Tombstones".
+//! `common/docs/garbage-collection.md`, "Tombstones".
 //!
 //! Tombstones between the two questions are remembered in memory: a process that starts anew asks anew.
 
