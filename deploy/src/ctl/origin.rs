@@ -57,7 +57,7 @@ pub enum OriginCommand {
         /// Skip the verification. Objects that were not copied disappear from the bucket
         #[arg(long, alias = "incomplete")]
         force: bool,
-        /// Do it
+        /// Confirm the change
         #[arg(long)]
         yes: bool,
     },
@@ -145,7 +145,7 @@ pub struct ExportOptions {
     /// Keep exporting changes until this command is stopped
     #[arg(long)]
     follow: bool,
-    /// Do it; without this the changes are only counted
+    /// Confirm the export; without this the changes are only counted
     #[arg(long)]
     yes: bool,
 }

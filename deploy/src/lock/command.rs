@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// The variable that tells the command its fencing number.
 pub const FENCE: &str = "HAYLOFT_FENCE";
-/// As shells have it.
+/// The exit codes that shells use.
 const NOT_FOUND: u8 = 127;
 const NOT_EXECUTABLE: u8 = 126;
 
@@ -77,7 +77,7 @@ fn code_of(status: ExitStatus) -> u8 {
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
-/// Waits for the lock, runs the command, gives the lock back.
+/// Acquires the lock, runs the command, and releases the lock.
 pub(super) async fn run<O: Object>(lock: &Lock<O>, want: &Want, words: &[String]) -> anyhow::Result<Exit> {
     let Some(mut held) = lock.acquire(want).await? else { return Ok(Exit::not_acquired()) };
     let token = held.state.token.clone().unwrap_or_default();

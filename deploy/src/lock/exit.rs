@@ -1,6 +1,6 @@
-//! How the commands about locks end.
+//! Exit codes of `hayloft lock`.
 
-/// Exit code: the lock could not be had in the time given.
+/// Exit code: the lock was not acquired in time.
 pub const NOT_ACQUIRED: u8 = 75;
 /// Exit code: the lock is not, or no longer, held by this token.
 pub const LOST: u8 = 76;
@@ -9,7 +9,7 @@ pub const LOST: u8 = 76;
 #[derive(Debug)]
 pub struct Exit {
     pub code: u8,
-    /// For people.
+    /// Printed on standard error.
     pub message: Option<String>,
 }
 

@@ -1,22 +1,22 @@
-//! Taking, keeping and giving back a lock.
+//! Acquiring, renewing and releasing a lock.
 //!
-//! Every write is conditional on what was read before it, so of those who act at once one succeeds. A write whose answer
-//! was lost is looked up and confirmed by another one: what was merely read may still be replaced by who has not seen it.
-//! Who waits looks rarely: at random times, at most 15 s apart, and when the lease may be over.
+//! Every write is conditional on the preceding read, so only one of several concurrent clients succeeds. A write whose response
+//! was lost is confirmed by another write, because state that was merely read may still be replaced by a client that missed it.
+//! A waiting client polls at random intervals of at most 15 s, and when the lease may have expired.
 
 use super::state::{LockState, NotALock, Replaces, Seen, Step, Watch, holds_until};
 use crate::ctl::table::shown;
 use hayloft_common::env::{BackOff, Env};
 use std::time::Duration;
 
-/// Between two looks of one who waits: at first, and at most.
+/// The polling interval of a waiting client.
 const PAUSE: BackOff = BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
-/// Before a write is tried again that met another, or whose answer was lost; at most.
+/// Longest delay before retrying a write that conflicted or got no response.
 const RETRY: Duration = Duration::from_millis(500);
-/// Tries of giving back a lock.
+/// Attempts to release a lock.
 const RELEASE_TRIES: usize = 5;
 
-/// Why a lock can't be used at all.
+/// Why an operation on a lock failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     #[error(transparent)]
@@ -29,20 +29,20 @@ pub enum LockError {
     Unavailable(String),
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrote {
     /// With this `ETag`.
     Written(String),
-    /// What was to be replaced is not there (any more). Nothing was written.
+    /// The condition failed, and nothing was written.
     Refused,
-    /// It may have been written; why there was no answer.
+    /// It may have been written. The text says why the outcome is unknown.
     Unknown(String),
 }
 
 /// The object that a lock lives in.
 pub trait Object: Send + Sync {
-    /// What is there.
+    /// Reads the current state.
     fn get(&self) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
     /// Replaces it.
     fn put(
@@ -52,10 +52,10 @@ pub trait Object: Send + Sync {
     ) -> impl Future<Output = Result<Wrote, LockError>> + Send;
 }
 
-/// Who wants a lock.
+/// A request to acquire a lock.
 #[derive(Clone, Debug)]
 pub struct Want {
-    /// For people who look at the lock.
+    /// Informational only.
     pub owner: String,
     pub lease: Duration,
     /// How long to wait for it; `None`: for ever.
@@ -87,13 +87,13 @@ impl Held {
     }
 }
 
-/// What became of a renewal.
+/// The outcome of a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Renewed {
     Yes,
-    /// Somebody else has it, or it was given back.
+    /// Another client holds the lock, or it was released.
     Lost,
-    /// No answer; it is to be tried again.
+    /// No response; the renewal should be retried.
     Unknown(String),
 }
 
@@ -110,7 +110,7 @@ impl<O: Object> Lock<O> {
         Duration::from_micros(self.env.random_u64() % most)
     }
 
-    /// `state` as it is written now.
+    /// `state` with a new expiry time and a unique write id.
     fn fresh(&self, state: LockState) -> LockState {
         let end = self.env.wall_millis().saturating_add(state.lease_ms);
         let end = jiff::Timestamp::from_millisecond(i64::try_from(end).unwrap_or(i64::MAX));
@@ -153,7 +153,7 @@ impl<O: Object> Lock<O> {
                     }
                 }
                 Some(Step::Wait { until }) => {
-                    // Not all at once when it is over.
+                    // Jitter, so that waiting clients do not all retry when the lease expires.
                     let over = until.saturating_sub(self.env.now()) + self.random(RETRY);
                     sleep = sleep.min(over);
                 }
@@ -177,7 +177,7 @@ impl<O: Object> Lock<O> {
         Ok(seen.map(|Seen { etag, state }| Held { etag, state, sent }))
     }
 
-    /// Begins the lease anew.
+    /// Restarts the lease.
     pub async fn renew(&self, held: &mut Held) -> Result<Renewed, LockError> {
         loop {
             let state = self.fresh(held.state.clone());
@@ -189,7 +189,7 @@ impl<O: Object> Lock<O> {
                 }
                 Wrote::Unknown(why) => return Ok(Renewed::Unknown(why)),
                 Wrote::Refused => match self.find(held.token()).await {
-                    // An earlier renewal did get through, or this one met nothing but a busy row.
+                    // An earlier renewal succeeded after all, or this one only met a write conflict.
                     Ok(Some(found)) => {
                         held.etag = found.etag;
                         tokio::time::sleep(self.random(RETRY)).await;
@@ -202,7 +202,7 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Renews the lock whenever a third of the lease is over. Ends only when it is lost, or has to be taken for lost.
+    /// Renews the lock after each third of the lease. Returns only when it is lost, or must be assumed lost.
     pub async fn keep(&self, held: &mut Held) -> Result<String, LockError> {
         loop {
             let end = held.until();
@@ -232,7 +232,7 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Gives the lock of `token` back. False: it is somebody else's by now.
+    /// Releases the lock of `token`. Returns false if `token` no longer holds it.
     pub async fn release(&self, token: &str) -> Result<bool, LockError> {
         let mut last = "it kept being modified concurrently".to_owned();
         for _ in 0..RELEASE_TRIES {
@@ -246,7 +246,7 @@ impl<O: Object> Lock<O> {
                         Err(error) => return Err(error),
                     }
                 }
-                // Given back before, by a try whose answer was lost.
+                // It may have been released by an attempt whose response was lost.
                 Ok(Some(seen)) => return Ok(seen.state.released.as_deref() == Some(token)),
                 Ok(None) => return Ok(false),
                 Err(LockError::Unavailable(why)) => last = why,

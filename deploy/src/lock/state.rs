@@ -1,8 +1,8 @@
-//! What a lock's object says, and what follows from looking at it. Pure: no I/O, no clock.
+//! The content of a lock's object, and the decision that follows from reading it. Pure: no I/O, no clock.
 //!
-//! Nobody compares wall clocks. A lock is taken for expired by who has seen its object unchanged for the whole lease and a
-//! tenth more, by its own monotonic clock; its holder stops a tenth before the lease is over, counted from before it sent
-//! the renewal that was acknowledged last. So two never hold it as long as no clock runs a fifth faster than another.
+//! Wall clocks are never compared. A client considers a lock expired once it has seen the object unchanged for 110 % of the
+//! lease, by its own monotonic clock. The holder stops after 90 % of the lease, counted from before it sent the last
+//! acknowledged renewal. There are therefore never two holders, provided that no clock runs 20 % faster than another.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -15,20 +15,20 @@ pub const LEASES: (Duration, Duration) = (Duration::from_secs(2), Duration::from
 /// The content of a lock's object, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockState {
-    /// Of this content: 1.
+    /// The format version: 1.
     pub lock: u32,
     /// Grows by one at each acquisition.
     pub fence: u64,
     /// Names the acquisition that holds it; `None`: it is free.
     pub token: Option<String>,
-    /// Who holds or held it, for people.
+    /// The current or last holder; informational only.
     pub owner: String,
     pub lease_ms: u64,
-    /// When it ends unless it is renewed, by the holder's wall clock; for people.
+    /// The expiry time by the holder's wall clock; informational only.
     pub expires: String,
     /// Random, so that each write has an `ETag` of its own.
     pub write: String,
-    /// The acquisition that gave it back last.
+    /// The token that last released the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<String>,
 }
@@ -62,7 +62,7 @@ impl LockState {
         }
     }
 
-    /// The same, given back by `token`. The fence stays, so that it goes on growing.
+    /// This state, released by `token`. The fence is kept, so that it continues to increase.
     #[must_use]
     pub fn free(&self, token: &str) -> Self {
         Self { token: None, released: Some(token.to_owned()), ..self.clone() }
@@ -89,16 +89,16 @@ pub enum Replaces {
     Etag(String),
 }
 
-/// What to do after a look.
+/// What to do after reading the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Try to take it, with this fence.
     Take { replaces: Replaces, fence: u64 },
-    /// Somebody holds it; it is not over before this time.
+    /// Another client holds it, at least until this time.
     Wait { until: Duration },
 }
 
-/// Somebody who wants a lock.
+/// A waiting client's observations of the lock.
 #[derive(Debug)]
 pub struct Watch {
     token: String,
@@ -112,7 +112,7 @@ impl Watch {
         Self { token: token.to_owned(), last: None }
     }
 
-    /// What follows from what was read; `now`: after it was read, by a monotonic clock.
+    /// Decides the next step. `now` is the monotonic time after the read.
     pub fn look(&mut self, seen: Option<&Seen>, now: Duration) -> Step {
         let Some(Seen { etag, state }) = seen else {
             return Step::Take { replaces: Replaces::Nothing, fence: 1 };
@@ -121,7 +121,7 @@ impl Watch {
         let next = Step::Take { replaces: replaces.clone(), fence: state.fence.saturating_add(1) };
         let Some(holder) = &state.token else { return next };
         if *holder == self.token {
-            // Of a try whose answer was lost. What was read need not last; what is written over it does.
+            // Written by our own attempt, whose response was lost. It is certain only once a further write confirms it.
             return Step::Take { replaces, fence: state.fence };
         }
         let since = match &self.last {
@@ -164,7 +164,7 @@ mod tests {
         let mut watch = Watch::new("a");
         assert_eq!(watch.look(None, secs(0)), Step::Take { replaces: Replaces::Nothing, fence: 1 });
         assert_eq!(watch.look(Some(&seen("e", None, 7)), secs(0)), take("e", 8));
-        // Ours, though we never got to know: it is confirmed, and the fence does not grow.
+        // Our write succeeded without a response: it is confirmed, and the fence does not increase.
         assert_eq!(watch.look(Some(&seen("e", Some("a"), 7)), secs(0)), take("e", 7));
     }
 

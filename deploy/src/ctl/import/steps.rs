@@ -29,7 +29,7 @@ pub struct How {
     /// Also import into buckets that already have other objects or keys here. Both sides' keys then share them
     #[arg(long)]
     pub(super) into_existing: bool,
-    /// Do it
+    /// Perform the import; without this it is a dry run
     #[arg(long)]
     pub(super) yes: bool,
 }
@@ -152,7 +152,7 @@ pub(super) async fn carry_out(client: &Client, mut plan: Plan, how: &How) -> any
     let _ = writeln!(text, "\nTaken over: {keys} keys and {buckets} buckets that were not here yet.");
     let refusal = (!problems.is_empty()).then(|| {
         let problems: Vec<String> = problems.iter().map(|problem| shown(problem).to_string()).collect();
-        format!("not everything could be taken over:\n- {}", problems.join("\n- "))
+        format!("not everything could be imported:\n- {}", problems.join("\n- "))
     });
     json["problems"] = problems.into();
     Ok(Report { refusal, ..Report::new(json, text) })
