@@ -1,47 +1,48 @@
-//! Taking, keeping and giving back a lock.
+//! Acquiring, renewing and releasing a lock.
 //!
-//! Every write is conditional on what was read before it, so of those who act at once one succeeds. A write whose answer
-//! was lost is looked up and confirmed by another one: what was merely read may still be replaced by who has not seen it.
-//! Who waits looks rarely: at random times, at most 15 s apart, and when the lease may be over.
+//! Every write is conditional on the preceding read, so only one of several concurrent clients succeeds. A write whose response
+//! was lost is confirmed by another write, because state that was merely read may still be replaced by a client that missed it.
+//! A waiting client polls at random intervals of at most 15 s, and when the lease may have expired.
 
 use super::state::{LockState, NotALock, Replaces, Seen, Step, Watch, holds_until};
+use crate::ctl::table::shown;
 use hayloft_common::env::{BackOff, Env};
 use std::time::Duration;
 
-/// Between two looks of one who waits: at first, and at most.
+/// The polling interval of a waiting client.
 const PAUSE: BackOff = BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
-/// Before a write is tried again that met another, or whose answer was lost; at most.
+/// Longest delay before retrying a write that conflicted or got no response.
 const RETRY: Duration = Duration::from_millis(500);
-/// Tries of giving back a lock.
+/// Attempts to release a lock.
 const RELEASE_TRIES: usize = 5;
 
-/// Why a lock can't be used at all.
+/// Why an operation on a lock failed.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     #[error(transparent)]
     NotALock(#[from] NotALock),
-    /// Refused for good: no right, no bucket, a wrong key.
+    /// A permanent failure: access denied, no such bucket, a wrong key, an untrusted certificate.
     #[error("{0}")]
     Refused(String),
-    /// Whether it was done is not known, or not done for now.
+    /// A transient failure. From [`Object::put`] it means that the request was not sent.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrote {
     /// With this `ETag`.
     Written(String),
-    /// What was to be replaced is not there (any more). Nothing was written.
+    /// The condition failed, and nothing was written.
     Refused,
-    /// It may have been written; why there was no answer.
+    /// It may have been written. The text says why the outcome is unknown.
     Unknown(String),
 }
 
 /// The object that a lock lives in.
 pub trait Object: Send + Sync {
-    /// What is there.
+    /// Reads the current state.
     fn get(&self) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
     /// Replaces it.
     fn put(
@@ -51,10 +52,10 @@ pub trait Object: Send + Sync {
     ) -> impl Future<Output = Result<Wrote, LockError>> + Send;
 }
 
-/// Who wants a lock.
+/// A request to acquire a lock.
 #[derive(Clone, Debug)]
 pub struct Want {
-    /// For people who look at the lock.
+    /// Informational only.
     pub owner: String,
     pub lease: Duration,
     /// How long to wait for it; `None`: for ever.
@@ -86,13 +87,13 @@ impl Held {
     }
 }
 
-/// What became of a renewal.
+/// The outcome of a renewal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Renewed {
     Yes,
-    /// Somebody else has it, or it was given back.
+    /// Another client holds the lock, or it was released.
     Lost,
-    /// No answer; it is to be tried again.
+    /// No response; the renewal should be retried.
     Unknown(String),
 }
 
@@ -109,7 +110,7 @@ impl<O: Object> Lock<O> {
         Duration::from_micros(self.env.random_u64() % most)
     }
 
-    /// `state` as it is written now.
+    /// `state` with a new expiry time and a unique write id.
     fn fresh(&self, state: LockState) -> LockState {
         let end = self.env.wall_millis().saturating_add(state.lease_ms);
         let end = jiff::Timestamp::from_millisecond(i64::try_from(end).unwrap_or(i64::MAX));
@@ -126,11 +127,17 @@ impl<O: Object> Lock<O> {
         let mut watch = Watch::new(&token);
         let start = self.env.now();
         let mut looks = 0;
+        let mut has_warned = false;
         loop {
             looks += 1;
             let step = match self.object.get().await {
                 Ok(seen) => Some(watch.look(seen.as_ref(), self.env.now())),
-                Err(LockError::Unavailable(_)) => None,
+                Err(LockError::Unavailable(why)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        eprintln!("hayloft: warning: cannot read the lock: {}", shown(&why));
+                    }
+                    None
+                }
                 Err(error) => return Err(error),
             };
             let pause = PAUSE.wait(looks);
@@ -139,13 +146,14 @@ impl<O: Object> Lock<O> {
                 Some(Step::Take { replaces, fence }) => {
                     let state = self.fresh(LockState::held(fence, &token, &want.owner, want.lease));
                     let sent = self.env.now();
-                    if let Wrote::Written(etag) = self.object.put(&replaces, &state).await? {
-                        return Ok(Some(Held { etag, state, sent }));
+                    match self.object.put(&replaces, &state).await {
+                        Ok(Wrote::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
+                        Ok(_) | Err(LockError::Unavailable(_)) => sleep = self.random(RETRY),
+                        Err(error) => return Err(error),
                     }
-                    sleep = self.random(RETRY);
                 }
                 Some(Step::Wait { until }) => {
-                    // Not all at once when it is over.
+                    // Jitter, so that waiting clients do not all retry when the lease expires.
                     let over = until.saturating_sub(self.env.now()) + self.random(RETRY);
                     sleep = sleep.min(over);
                 }
@@ -169,7 +177,7 @@ impl<O: Object> Lock<O> {
         Ok(seen.map(|Seen { etag, state }| Held { etag, state, sent }))
     }
 
-    /// Begins the lease anew.
+    /// Restarts the lease.
     pub async fn renew(&self, held: &mut Held) -> Result<Renewed, LockError> {
         loop {
             let state = self.fresh(held.state.clone());
@@ -181,7 +189,7 @@ impl<O: Object> Lock<O> {
                 }
                 Wrote::Unknown(why) => return Ok(Renewed::Unknown(why)),
                 Wrote::Refused => match self.find(held.token()).await {
-                    // An earlier renewal did get through, or this one met nothing but a busy row.
+                    // An earlier renewal succeeded after all, or this one only met a write conflict.
                     Ok(Some(found)) => {
                         held.etag = found.etag;
                         tokio::time::sleep(self.random(RETRY)).await;
@@ -194,7 +202,7 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Renews the lock whenever a third of the lease is over. Ends only when it is lost, or has to be taken for lost.
+    /// Renews the lock after each third of the lease. Returns only when it is lost, or must be assumed lost.
     pub async fn keep(&self, held: &mut Held) -> Result<String, LockError> {
         loop {
             let end = held.until();
@@ -202,10 +210,15 @@ impl<O: Object> Lock<O> {
             let renewed = async {
                 loop {
                     tokio::time::sleep(pause).await;
-                    match self.renew(held).await? {
-                        Renewed::Yes => return Ok(None),
-                        Renewed::Lost => return Ok(Some("another client has acquired the lock".to_owned())),
-                        Renewed::Unknown(_) => pause = RETRY + self.random(RETRY),
+                    match self.renew(held).await {
+                        Ok(Renewed::Yes) => return Ok(None),
+                        Ok(Renewed::Lost) => {
+                            return Ok(Some("another client has acquired the lock".to_owned()));
+                        }
+                        Ok(Renewed::Unknown(_)) | Err(LockError::Unavailable(_)) => {
+                            pause = RETRY + self.random(RETRY);
+                        }
+                        Err(error) => return Err(error),
                     }
                 }
             };
@@ -219,20 +232,21 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Gives the lock of `token` back. False: it is somebody else's by now.
+    /// Releases the lock of `token`. Returns false if `token` no longer holds it.
     pub async fn release(&self, token: &str) -> Result<bool, LockError> {
         let mut last = "it kept being modified concurrently".to_owned();
         for _ in 0..RELEASE_TRIES {
             match self.object.get().await {
                 Ok(Some(Seen { etag, state })) if state.token.as_deref() == Some(token) => {
                     let free = self.fresh(state.free(token));
-                    match self.object.put(&Replaces::Etag(etag), &free).await? {
-                        Wrote::Written(_) => return Ok(true),
-                        Wrote::Refused => {}
-                        Wrote::Unknown(why) => last = why,
+                    match self.object.put(&Replaces::Etag(etag), &free).await {
+                        Ok(Wrote::Written(_)) => return Ok(true),
+                        Ok(Wrote::Refused) => {}
+                        Ok(Wrote::Unknown(why)) | Err(LockError::Unavailable(why)) => last = why,
+                        Err(error) => return Err(error),
                     }
                 }
-                // Given back before, by a try whose answer was lost.
+                // It may have been released by an attempt whose response was lost.
                 Ok(Some(seen)) => return Ok(seen.state.released.as_deref() == Some(token)),
                 Ok(None) => return Ok(false),
                 Err(LockError::Unavailable(why)) => last = why,

@@ -9,7 +9,7 @@
 //! - Every replica of the row that would refer to the version has replied that it does not have that version.
 //!
 //! If another node saw a later renewal, the check is rescheduled with that node's timestamp. Using the current time would look like a
-//! renewal to the other node, and the two would postpone each other forever. The safety argument is in `common/docs/garbage.md`,
+//! renewal to the other node, and the two would postpone each other forever. The safety argument is in `common/docs/garbage-collection.md`,
 //! "References of uncommitted versions".
 
 use super::drop_versions::note;

@@ -3,7 +3,7 @@
 //! The replicas of a row queue this work in the row's own transaction. A version's references are deleted only once it can never become
 //! current again (`version_liveness::superseded`, `kept_versions`). Parts are deleted only once their upload is known to be closed and,
 //! if it was completed, the object is on a write quorum. Every step is idempotent and can be interrupted. The safety argument is in
-//! `common/docs/garbage.md`, "References of replaced versions".
+//! `common/docs/garbage-collection.md`, "References of replaced versions".
 
 use super::kept_versions::fates;
 use super::queue_reader::{Most, QueueReader, Turn};

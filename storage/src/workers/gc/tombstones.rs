@@ -2,7 +2,7 @@
 //!
 //! A tombstone is removed once every replica of its partition has confirmed twice that it holds exactly this row, with a delay in
 //! between that outlasts all requests in flight. The layout must not change between the first confirmation and the last removal. A
-//! single unresponsive replica blocks the removal. `common/docs/garbage.md`, "Tombstones", shows why a deleted row cannot reappear.
+//! single unresponsive replica blocks the removal. `common/docs/garbage-collection.md`, "Tombstones", shows why a deleted row cannot reappear.
 //!
 //! First confirmations are kept only in memory, so a restart repeats them.
 
