@@ -1,16 +1,18 @@
-// What the pages ask of the gateway: the admin interface and S3, on the port that they came from.
+// Calls to the gateway: the admin API, S3 and K2V, on the port that served the page.
 
-/** A refusal, in the gateway's words. */
+/** An error response of the gateway, or status 0 if it cannot be reached. */
 export class Refused extends Error {
   /**
    * @param {number} status
    * @param {string} code
    * @param {string} message
+   * @param {string} [location] where a refused policy is wrong, such as `Statement[0].Action`
    */
-  constructor(status, code, message) {
+  constructor(status, code, message, location = "") {
     super(message);
     this.status = status;
     this.code = code;
+    this.location = location;
   }
 }
 
@@ -18,8 +20,9 @@ export class Refused extends Error {
 async function refusal(response) {
   const text = await response.text();
   if ((response.headers.get("content-type") ?? "").includes("json")) {
-    const { code = "", message = text } = JSON.parse(text);
-    return new Refused(response.status, code, message);
+    /** @type {Partial<Api.ErrorBody>} */
+    const { code = "", message = text, location } = JSON.parse(text);
+    return new Refused(response.status, code, message, location ?? "");
   }
   const xml = new DOMParser().parseFromString(text, "application/xml");
   const message = textOf(xml, "Message") || `The gateway answered ${response.status}.`;
@@ -38,7 +41,7 @@ async function request(url, options = {}) {
   try {
     response = await (early ?? fetch(url, { ...options, headers }));
   } catch {
-    throw new Refused(0, "Unreachable", "The gateway can't be reached.");
+    throw new Refused(0, "Unreachable", "The gateway cannot be reached.");
   }
   if (response.status === 401) dispatchEvent(new Event("signed-out"));
   if (!response.ok) throw await refusal(response);
@@ -46,35 +49,87 @@ async function request(url, options = {}) {
 }
 
 /**
- * Something of the console itself.
+ * Sends and receives JSON. An empty response is `null`.
  * @param {string} url
  * @param {string} [method]
  * @param {unknown} [body]
- * @returns {Promise<any>}
+ * @returns {Promise<unknown>}
  */
-export async function ask(url, method, body) {
-  const response = await request(url, method ? { method, body: body === undefined ? undefined : JSON.stringify(body) } : {});
-  const text = await response.text();
+async function json(url, method, body) {
+  const options = method ? { method, body: body === undefined ? undefined : JSON.stringify(body) } : {};
+  const text = await (await request(url, options)).text();
   return text ? JSON.parse(text) : null;
 }
 
 /**
- * Calls a reading endpoint of the admin interface.
- * @param {string} endpoint
- * @param {Record<string, string>} [query]
+ * @param {string} path
+ * @param {Record<string, string | undefined>} [query] undefined values are left out
  */
-export function read(endpoint, query) {
-  return ask(`api/${endpoint}${query ? `?${new URLSearchParams(query)}` : ""}`);
+function withQuery(path, query = {}) {
+  const pairs = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, value]]));
+  return pairs.length ? `${path}?${new URLSearchParams(pairs)}` : path;
 }
 
 /**
- * Calls an acting one.
- * @param {string} endpoint
- * @param {unknown} body
- * @param {Record<string, string>} [query]
+ * The responses of the console's own routes.
+ * @typedef {object} ConsoleRoutes
+ * @property {import("./app.js").Session} session
+ * @property {{url: string, until: string, key: string}} share
+ * @property {{atMs: number, requests: number, failures: number, received: number, sent: number}} traffic
+ */
+
+/**
+ * Calls one of the console's own routes.
+ * @template {keyof ConsoleRoutes} Route
+ * @param {Route} route
+ * @param {string} [method]
+ * @param {unknown} [body]
+ */
+export function ask(route, method, body) {
+  return /** @type {Promise<ConsoleRoutes[Route]>} */ (json(route, method, body));
+}
+
+/**
+ * Calls a GET endpoint of the admin API.
+ * @template {keyof Api.Endpoints["get"]} Name
+ * @param {Name} endpoint
+ * @param {Api.Endpoints["get"][Name]["query"]} [query]
+ */
+export function read(endpoint, query) {
+  return /** @type {Promise<Api.Endpoints["get"][Name]["response"]>} */ (json(withQuery(`api/${endpoint}`, query)));
+}
+
+/**
+ * Calls a POST endpoint of the admin API.
+ * @template {keyof Api.Endpoints["post"]} Name
+ * @param {Name} endpoint
+ * @param {Api.Endpoints["post"][Name]["body"]} body
+ * @param {Api.Endpoints["post"][Name]["query"]} [query]
  */
 export function act(endpoint, body, query) {
-  return ask(`api/${endpoint}${query ? `?${new URLSearchParams(query)}` : ""}`, "POST", body);
+  const response = json(withQuery(`api/${endpoint}`, query), "POST", body);
+  return /** @type {Promise<Api.Endpoints["post"][Name]["response"]>} */ (response);
+}
+
+/**
+ * Calls a K2V operation on a bucket. Keys travel in the query or the body, because browsers resolve `.` and `..` in a path.
+ * @param {string} bucket
+ * @param {Record<string, string | undefined>} query
+ * @param {unknown} [body] makes it a POST
+ */
+export function k2v(bucket, query, body) {
+  checkBucketName(bucket);
+  return json(withQuery(`k2v/${encodeURIComponent(bucket)}`, query), body ? "POST" : undefined, body);
+}
+
+/** @param {string} segment */
+function isDots(segment) {
+  return segment === "." || segment === "..";
+}
+
+/** @param {string} bucket */
+function checkBucketName(bucket) {
+  if (isDots(bucket)) throw new Refused(400, "InvalidBucketName", `${bucket} is not a bucket name.`);
 }
 
 /**
@@ -84,9 +139,7 @@ export function act(endpoint, body, query) {
  * @param {Record<string, string>} [query]
  */
 export function place(bucket, key, query) {
-  /** @param {string} segment */
-  const isDots = (segment) => segment === "." || segment === "..";
-  if (isDots(bucket)) throw new Refused(400, "InvalidBucketName", `${bucket} is not a bucket name.`);
+  checkBucketName(bucket);
   const segments = key.split("/");
   // Browsers resolve dot segments in a path, even percent-encoded ones, which would address another object or bucket.
   if (segments.some(isDots)) {
@@ -137,31 +190,44 @@ export function toXml(name, items, item) {
     }
     xml.documentElement.append(element);
   }
-  return new XMLSerializer().serializeToString(xml);
+  // A parser would turn a literal carriage return into a line feed, which names another object.
+  return new XMLSerializer().serializeToString(xml).replaceAll("\r", "&#13;");
+}
+
+/**
+ * Decodes a key of a listing with `encoding-type=url`, which keeps the characters that XML cannot carry.
+ * @param {string} text
+ */
+export function decodeKey(text) {
+  return decodeURIComponent(text.replaceAll("+", " "));
 }
 
 /** @typedef {{key: string, size: number, modified: string, etag: string}} Entry */
 /** @typedef {{folders: string[], objects: Entry[], next: string}} Listing */
 
 /**
- * A page of what lies below a prefix.
+ * One page of the objects and folders below a prefix.
  * @param {string} bucket
- * @param {{prefix?: string, deep?: boolean, token?: string, max?: number}} options `deep`: what lies in folders, too
+ * @param {{prefix?: string, deep?: boolean, token?: string, startAfter?: string, max?: number}} options
+ *   `deep` includes the objects in folders
  * @returns {Promise<Listing>}
  */
-export async function list(bucket, { prefix = "", deep = false, token = "", max = 200 }) {
+export async function list(bucket, { prefix = "", deep = false, token = "", startAfter = "", max = 200 }) {
   /** @type {Record<string, string>} */
-  const query = { "list-type": "2", prefix, "max-keys": String(max) };
+  const query = { "list-type": "2", prefix, "max-keys": String(max), "encoding-type": "url" };
   if (!deep) query.delimiter = "/";
   if (token) query["continuation-token"] = token;
+  else if (startAfter) query["start-after"] = startAfter;
   const xml = await xmlOf(await s3("GET", place(bucket, "", query)));
   const objects = [...xml.querySelectorAll("Contents")].map((entry) => ({
-    key: textOf(entry, "Key"),
+    key: decodeKey(textOf(entry, "Key")),
     size: Number(textOf(entry, "Size")),
     modified: textOf(entry, "LastModified"),
     etag: textOf(entry, "ETag"),
   }));
-  const folders = [...xml.querySelectorAll("CommonPrefixes > Prefix")].map((folder) => folder.textContent ?? "");
+  const folders = [...xml.querySelectorAll("CommonPrefixes > Prefix")].map((folder) =>
+    decodeKey(folder.textContent ?? ""),
+  );
   return { folders, objects, next: textOf(xml, "NextContinuationToken") };
 }
 
@@ -171,7 +237,11 @@ export async function list(bucket, { prefix = "", deep = false, token = "", max 
  * @param {{key: string, version?: string}[]} objects at most 1,000
  */
 export async function remove(bucket, objects) {
-  const body = toXml("Delete", objects.map(({ key, version }) => ({ Key: key, VersionId: version })), "Object");
+  const body = toXml(
+    "Delete",
+    objects.map(({ key, version }) => ({ Key: key, VersionId: version })),
+    "Object",
+  );
   const sum = checksum(new TextEncoder().encode(body));
   const headers = { "content-type": "application/xml", "x-amz-checksum-crc32": sum };
   const xml = await xmlOf(await s3("POST", place(bucket, "", { delete: "" }), body, headers));
@@ -186,7 +256,7 @@ const CRC = new Uint32Array(256).map((_, byte) => {
 });
 
 /**
- * CRC-32 as S3 writes it. (SHA-256 is kept from pages that came without TLS.)
+ * CRC-32 as S3 writes it. Browsers offer SHA-256 only to pages served over TLS.
  * @param {Uint8Array} data
  */
 export function checksum(data) {
