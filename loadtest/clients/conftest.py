@@ -164,6 +164,25 @@ def browser():
         browser.close()
 
 
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    """A cluster of one node for a file of console tests. A file that needs more overrides this fixture."""
+    own = Cluster(tmp_path_factory.mktemp("console"), storage=1, zones=1, gateways=1, replication=1).start()
+    yield own
+    own.stop()
+
+
+@pytest.fixture(scope="module")
+def operator(home, browser):
+    """A browser whose user has signed in to the console of `home` with the admin token."""
+    context = browser.new_context()
+    admin = home.info["admin"]
+    assert context.request.post(f"{admin['url']}/session", data={"token": admin["token"]}, headers={"x-hayloft-console": "1"}).ok
+    context.add_init_script("try { localStorage.setItem('hayloft signed in', 'yes') } catch {}")
+    yield context
+    context.close()
+
+
 @pytest.fixture
 def own_cluster(tmp_path):
     """A cluster of its own for a test that breaks it."""

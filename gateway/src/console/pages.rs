@@ -1,6 +1,8 @@
-//! The files of the pages, as they are served: packed, and under an address that changes with them, so that browsers keep them.
+//! Serves the console's static files and the manual: compressed, and under a path that changes with their content, so
+//! that browsers can cache them forever.
 
 use super::answer::Answer;
+use super::files::{ASSETS, INDEX, MANUAL};
 use crate::http::body::ResponseBody;
 use base64::Engine as _;
 use flate2::Compression;
@@ -8,88 +10,99 @@ use flate2::write::GzEncoder;
 use hayloft_common::hash::Hash;
 use http::{HeaderMap, HeaderValue, Response, header};
 use sha2::{Digest as _, Sha256};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
-macro_rules! files {
-    ($($name:literal)*) => {
-        [$(($name, include_str!(concat!("../../console/", $name))),)*]
-    };
+/// In the index, stands for the directory of the other files.
+const DIRECTORY: &str = "{files}";
+/// In the index, stands for a link to every style sheet and script, so that all are fetched in one round trip.
+const LINKS: &str = "<!-- links -->";
+
+struct File {
+    content_type: &'static str,
+    text: Cow<'static, str>,
+    gzipped: OnceLock<Option<Vec<u8>>>,
 }
 
-const INDEX: &str = include_str!("../../console/index.html");
-const FILES: [(&str, &str); FILE_COUNT] = files! {
-    "style.css" "app.js" "api.js" "dom.js" "format.js" "overview.js" "cluster.js" "layout.js" "buckets.js" "objects.js"
-    "upload.js" "versions.js" "settings.js" "keys.js" "work.js" "events.js" "clients.js" "access.js" "tokens.js"
-    "migration.js"
-};
-const FILE_COUNT: usize = 20;
-/// In the index, for where the other files are.
-const PLACE: &str = "{files}";
+impl File {
+    fn new(name: &str, text: impl Into<Cow<'static, str>>) -> Self {
+        let content_type = match extension(name) {
+            "css" => "text/css; charset=utf-8",
+            "js" => "text/javascript; charset=utf-8",
+            "html" => "text/html; charset=utf-8",
+            _ => "text/plain; charset=utf-8",
+        };
+        Self { content_type, text: text.into(), gzipped: OnceLock::new() }
+    }
 
-/// A file, as it is and packed.
-struct File {
-    kind: &'static str,
-    plain: Vec<u8>,
-    packed: Vec<u8>,
+    /// Compresses the file on first use.
+    fn gzipped(&self) -> Option<&[u8]> {
+        let compress = || {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+            encoder.write_all(self.text.as_bytes()).and_then(|()| encoder.finish()).ok()
+        };
+        self.gzipped.get_or_init(compress).as_deref()
+    }
 }
 
 struct Pages {
     index: File,
-    /// What the index may do: its one script is named by its hash.
+    /// The content security policy, which names the index's one inline script by its hash.
     policy: HeaderValue,
-    /// By their paths.
+    /// By request path.
     files: BTreeMap<String, File>,
 }
 
-fn file(name: &str, text: &str) -> File {
-    let kind = match name.rsplit_once('.') {
-        Some((_, "css")) => "text/css; charset=utf-8",
-        Some((_, "js")) => "text/javascript; charset=utf-8",
-        _ => "text/html; charset=utf-8",
-    };
-    let mut packer = GzEncoder::new(Vec::new(), Compression::best());
-    // Writing to memory does not fail; if it did, the file would be served as it is.
-    let packed = packer.write_all(text.as_bytes()).and_then(|()| packer.finish()).unwrap_or_default();
-    File { kind, plain: text.as_bytes().to_vec(), packed }
+fn extension(name: &str) -> &str {
+    name.rsplit_once('.').map_or("", |(_, extension)| extension)
+}
+
+fn link(name: &str) -> String {
+    let relation = if extension(name) == "css" { "stylesheet" } else { "modulepreload" };
+    format!(r#"<link rel="{relation}" href="{DIRECTORY}/{name}">"#)
 }
 
 static PAGES: LazyLock<Pages> = LazyLock::new(|| {
-    let all: String = FILES.iter().map(|(_, text)| *text).collect();
-    let place = format!("files/{}", &Hash::of(all.as_bytes()).to_string()[..12]);
-    let index = INDEX.replace(PLACE, &place);
+    let all: String = ASSETS.iter().chain(MANUAL).flat_map(|&(name, text)| [name, text]).collect();
+    let directory = format!("files/{}", &Hash::of(all.as_bytes()).to_string()[..12]);
+    let links: Vec<String> = ASSETS.iter().map(|(name, _)| link(name)).collect();
+    let index = INDEX.replace(LINKS, &links.join("\n")).replace(DIRECTORY, &directory);
     let script = index.split("<script>").nth(1).and_then(|rest| rest.split("</script>").next());
     let hash = base64::engine::general_purpose::STANDARD.encode(Sha256::digest(script.unwrap_or_default()));
     let policy = format!(
         "default-src 'none'; script-src 'self' 'sha256-{hash}'; style-src 'self'; img-src 'self' data: blob:; media-src 'self'; \
          connect-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'"
     );
+    let assets = ASSETS.iter().map(|&(name, text)| (format!("/{directory}/{name}"), File::new(name, text)));
+    let manual =
+        MANUAL.iter().map(|&(name, text)| (format!("/{directory}/docs/{name}"), File::new(name, text)));
     Pages {
-        index: file("index.html", &index),
+        index: File::new("index.html", index),
         policy: HeaderValue::from_str(&policy)
             .unwrap_or_else(|_| HeaderValue::from_static("default-src 'none'")),
-        files: FILES.iter().map(|(name, text)| (format!("/{place}/{name}"), file(name, text))).collect(),
+        files: assets.chain(manual).collect(),
     }
 });
 
-/// The file at a path, if one is there.
-pub(super) fn find(path: &str, asked: &HeaderMap) -> Option<Answer> {
+/// The response for a static file, if `path` names one.
+pub(super) fn find(path: &str, request: &HeaderMap) -> Option<Answer> {
     let is_index = ["/", "/index.html"].contains(&path);
     let file = if is_index { &PAGES.index } else { PAGES.files.get(path)? };
-    let takes = asked.get(header::ACCEPT_ENCODING).and_then(|takes| takes.to_str().ok()).unwrap_or_default();
-    let packed = takes.contains("gzip") && !file.packed.is_empty();
-    let bytes: &'static [u8] = if packed { &file.packed } else { &file.plain };
+    let accepted = request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    let gzipped = if accepted.is_some_and(|value| value.contains("gzip")) { file.gzipped() } else { None };
+    let bytes: &'static [u8] = gzipped.unwrap_or(file.text.as_bytes());
     let mut response = Response::new(ResponseBody::from(bytes));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(file.kind));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(file.content_type));
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if packed {
+    if gzipped.is_some() {
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    let keep = if is_index { "no-cache" } else { "public, max-age=31536000, immutable" };
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(keep));
+    let caching = if is_index { "no-cache" } else { "public, max-age=31536000, immutable" };
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
     if is_index {
         headers.insert(header::CONTENT_SECURITY_POLICY, PAGES.policy.clone());
     }
@@ -102,15 +115,14 @@ mod tests {
 
     #[test]
     fn every_file_is_found_where_the_index_says() {
-        let index = String::from_utf8(PAGES.index.plain.clone()).unwrap();
-        let named = index.split('"').filter(|text| text.starts_with("files/"));
-        let mut count = 0;
-        for path in named {
+        let named: Vec<&str> =
+            PAGES.index.text.split('"').filter(|text| text.starts_with("files/")).collect();
+        for path in &named {
             assert!(find(&format!("/{path}"), &HeaderMap::new()).is_some(), "{path}");
-            count += 1;
         }
-        // Each script is fetched at once, not when another one asks for it.
-        assert!(count >= FILE_COUNT, "{count} of {FILE_COUNT}");
+        for (name, _) in ASSETS {
+            assert!(named.iter().any(|path| path.ends_with(&format!("/{name}"))), "{name} is not preloaded");
+        }
         assert!(find("/other", &HeaderMap::new()).is_none());
     }
 }

@@ -1,0 +1,37 @@
+// The pages of the console, in the order of the navigation. An address is `#/NAME/SEGMENT/...?QUERY`.
+
+import { showBuckets } from "./buckets.js";
+import { showCluster } from "./cluster.js";
+import { showEvents } from "./events.js";
+import { showKeys } from "./keys.js";
+import { showLayout } from "./layout.js";
+import { showObjects } from "./objects.js";
+import { showOverview } from "./overview.js";
+import { showSettings } from "./settings.js";
+import { showTokens } from "./tokens.js";
+import { showWork } from "./work.js";
+
+/**
+ * @typedef {object} Route
+ * @property {string} title
+ * @property {import("./app.js").Page} show
+ * @property {import("./icons.js").IconName} [icon] a page with an icon has an entry in the navigation
+ * @property {string} [group] the heading above that entry
+ * @property {string} [under] for other pages, the entry to highlight
+ * @property {boolean} [forKeys] also open to users who signed in with an access key
+ * @property {boolean} [ownsQuery] the page follows changes of the query itself, and is not shown anew for them
+ */
+
+/** @type {Record<string, Route>} */
+export const ROUTES = {
+  "": { title: "Overview", show: showOverview, icon: "overview" },
+  buckets: { title: "Buckets", show: showBuckets, icon: "bucket", group: "Data", forKeys: true },
+  objects: { title: "Objects", show: showObjects, under: "buckets", forKeys: true, ownsQuery: true },
+  settings: { title: "Bucket", show: showSettings, under: "buckets" },
+  keys: { title: "Keys", show: showKeys, icon: "key", group: "Access" },
+  tokens: { title: "Tokens", show: showTokens, icon: "token", group: "Access" },
+  cluster: { title: "Nodes", show: showCluster, icon: "node", group: "Cluster" },
+  layout: { title: "Layout", show: showLayout, icon: "layout", group: "Cluster" },
+  work: { title: "Workers", show: showWork, icon: "work", group: "Cluster" },
+  events: { title: "Events", show: showEvents, icon: "events", group: "Cluster" },
+};

@@ -1,0 +1,30 @@
+//! The files that are built into the program for the console. To add one, add its name here.
+
+/// Pairs each file name with the file's text.
+macro_rules! embed {
+    ($directory:literal: $($name:literal)*) => {
+        &[$(($name, include_str!(concat!($directory, $name))),)*]
+    };
+}
+
+pub(super) const INDEX: &str = include_str!("../../console/index.html");
+
+/// Style sheets, in the order in which they apply, and scripts.
+pub(super) const ASSETS: &[(&str, &str)] = embed! {
+    "../../console/":
+    "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css"
+    "access.js" "api.js" "app.js" "buckets.js" "clients.js" "cluster.js" "dom.js" "editor.js" "events.js"
+    "file-types.js" "folder.js" "format.js" "icons.js" "json.js" "keys.js" "layout.js" "migration.js"
+    "objects.js" "overview.js" "policy.js" "routes.js" "rules.js" "settings.js" "sign-in.js" "thumbnails.js"
+    "tokens.js" "ui.js" "upload.js" "versions.js" "work.js"
+};
+
+/// The pages of the manual, which the console renders.
+pub(super) const MANUAL: &[(&str, &str)] = embed! {
+    "../../../deploy/docs/":
+    "README.md" "access-control.md" "admin-api.md" "backups.md" "comparison.md" "configuration.md"
+    "console.md" "contributing.md" "disaster-recovery.md" "getting-started.md" "hardware.md" "installation.md"
+    "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
+    "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
+    "security.md" "tls.md" "troubleshooting.md" "upgrading.md"
+};
