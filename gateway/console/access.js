@@ -1,31 +1,40 @@
-// Effective access, as the gateway reports it.
+// A bucket's properties and a key's rights, in the words of the command line.
 
-import { h } from "./dom.js";
+import { badge } from "./ui.js";
 
-/**
- * @typedef {object} Properties
- * @property {boolean} public
- * @property {"off" | "enabled" | "suspended"} protection
- * @property {number} [noncurrentDays]
- * @property {boolean} publicObjectAcls
- * @property {string[]} labels
- * @property {string} [error]
- */
-
-/** @typedef {{grants: unknown[], summary: string}} Access */
-/** @typedef {{read: boolean, write: boolean, owner: boolean}} Rights */
-
-const WARNINGS = ["public", "protection suspended", "unreadable settings"];
+/** @type {Record<string, [import("./ui.js").Tone | "", import("./icons.js").IconName]>} */
+const LOOKS = {
+  public: ["warn", "globe"],
+  website: ["info", "website"],
+  versioned: ["", "history"],
+  "versioning suspended": ["", "history"],
+  locked: ["info", "lock"],
+  protected: ["good", "shield"],
+  "protection suspended": ["warn", "shield"],
+  migrating: ["info", "download"],
+  "unreadable settings": ["bad", "bad"],
+};
 
 /**
- * A bucket's properties as tags.
- * @param {Properties | undefined} properties
+ * @param {Api.BucketProperties | null | undefined} properties
+ * @returns {string[]}
  */
-export function tags(properties) {
-  return (properties?.labels ?? []).flatMap((label) => [h("span", { class: WARNINGS.includes(label) ? "tag warn" : "tag" }, label), " "]);
+export function labels(properties) {
+  const { labels: given = [], website, migrating } = properties ?? {};
+  return [...new Set([...given, ...(website ? ["website"] : []), ...(migrating ? ["migrating"] : [])])];
 }
 
-/** @param {Rights | undefined} rights */
+/**
+ * A bucket's properties as badges.
+ * @param {Api.BucketProperties | null | undefined} properties
+ */
+export function tags(properties) {
+  return labels(properties).flatMap((label) => [badge(label, LOOKS[label]?.[0], LOOKS[label]?.[1]), " "]);
+}
+
+/** @param {Api.BucketPermissions | undefined} rights */
 export function rightsText(rights) {
-  return [rights?.read && "read", rights?.write && "write", rights?.owner && "owner"].filter(Boolean).join(", ") || "none";
+  return (
+    [rights?.read && "read", rights?.write && "write", rights?.owner && "owner"].filter(Boolean).join(", ") || "none"
+  );
 }

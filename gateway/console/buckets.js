@@ -1,115 +1,192 @@
-// All buckets, with what they hold.
+// The list of buckets.
 
-import { tags } from "./access.js";
-import { act, place as at, read, s3, textOf, xmlOf } from "./api.js";
-import { ask, button, h, input, meter, say, table } from "./dom.js";
+import { labels, tags } from "./access.js";
+import { read, s3, textOf, xmlOf } from "./api.js";
+import { newBucket, unfinishedSetups } from "./bucket-new.js";
+import { h, replace } from "./dom.js";
 import { count, moment, size } from "./format.js";
+import { icon } from "./icons.js";
+import { linkTo, settingsLink } from "./links.js";
+import { PAGE_SIZE, Pager } from "./pager.js";
+import { button, empty, meter, pageHeader, searchBox, table } from "./ui.js";
 
-/** Buckets that are shown at once. */
-const PAGE = 100;
+const FILTERS = ["public", "website", "versioned", "locked", "protected"];
 
-/**
- * @typedef {object} Bucket
- * @property {string} id
- * @property {string} created
- * @property {string[]} globalAliases
- * @property {{accessKeyId: string, alias: string}[]} localAliases
- * @property {import("./access.js").Properties} [access]
- * @property {{objects: number, bytes: number, quotas: {maxSize: number | null, maxObjects: number | null}}} [size]
- */
-
-/** @param {string} bucket */
-export function linkTo(bucket, prefix = "") {
-  return `#/objects/${encodeURIComponent(bucket)}/${prefix.split("/").map(encodeURIComponent).join("/")}`;
-}
-
-/** @param {Bucket} bucket */
+/** @param {Api.BucketListItem} bucket */
 function nameOf(bucket) {
   return bucket.globalAliases[0] ?? bucket.localAliases[0]?.alias ?? bucket.id;
 }
 
-/** @param {Bucket} bucket */
-function sizeCells(bucket) {
-  if (!bucket.size) return ["…", "…"];
-  const { objects, bytes, quotas } = bucket.size;
-  const room = quotas.maxSize ? meter(bytes, quotas.maxSize, `Used of the limit of ${nameOf(bucket)}`) : null;
-  return [objects.toLocaleString("en"), [size(bytes), quotas.maxSize ? ` of ${size(quotas.maxSize)}` : "", room]];
-}
-
-function create() {
-  ask({
-    title: "New bucket",
-    fields: [{ name: "name", label: "Name", required: true, hint: "3 to 63 small letters, digits, dots and hyphens." }],
-    action: "Make it",
-  }, async ({ name = "" }) => {
-    await act("CreateBucket", { globalAlias: name.trim() });
-    say(`Bucket ${name} is made.`);
-    location.hash = `#/settings/${encodeURIComponent(name.trim())}`;
-  });
+/**
+ * @param {string} name
+ * @param {string} href
+ * @param {import("./ui.js").Content} [badges]
+ */
+function nameCell(name, href, badges) {
+  return h("div", { class: "bucket-name" }, h("a", { href }, icon("bucket"), name), badges);
 }
 
 /**
- * The buckets of who signed in with an access key.
+ * @param {Api.BucketListItem} bucket
+ * @param {Api.BucketSize | null | undefined} usage `null` if it could not be read, `undefined` while it is loading
+ */
+function usageCells(bucket, usage) {
+  if (!usage) return [0, 1].map(() => h("span", { class: "soft" }, usage === null ? "unknown" : "…"));
+  const { maxSize } = usage.quotas;
+  const isVersioned = (bucket.access?.versioning ?? "off") !== "off" && usage.objects > 0;
+  const objects = usage.objects.toLocaleString("en");
+  return [
+    isVersioned
+      ? h("span", { title: "Including noncurrent versions" }, objects, h("span", { class: "soft" }, " versions"))
+      : objects,
+    h(
+      "span",
+      { class: "usage" },
+      size(usage.bytes),
+      maxSize
+        ? [
+            h("span", { class: "soft" }, ` of ${size(maxSize)}`),
+            meter(usage.bytes, maxSize, `Quota of ${nameOf(bucket)}`),
+          ]
+        : null,
+    ),
+  ];
+}
+
+/**
+ * The buckets of a user who signed in with an access key.
  * @param {HTMLElement} place
  */
-async function showOwn(place) {
-  const xml = await xmlOf(await s3("GET", at("", "").replace("s3//", "s3/")));
-  const rows = [...xml.querySelectorAll("Bucket")].map((bucket) => {
-    const name = textOf(bucket, "Name");
-    return [h("a", { href: linkTo(name) }, name), moment(textOf(bucket, "CreationDate"))];
+async function showOwnBuckets(place) {
+  const xml = await xmlOf(await s3("GET", "s3/"));
+  const buckets = [...xml.querySelectorAll("Bucket")].map((entry) => ({
+    name: textOf(entry, "Name"),
+    created: textOf(entry, "CreationDate"),
+  }));
+  let search = "";
+  const content = h("div");
+  const draw = () => {
+    const found = buckets.filter(({ name }) => name.includes(search));
+    const shown = pager.slice(found, count(found.length, "bucket"));
+    const rows = shown.map(({ name, created }) => [nameCell(name, linkTo(name)), moment(created)]);
+    const reason = buckets.length
+      ? "No bucket has this name."
+      : "Ask an operator to grant this key access to a bucket.";
+    replace(
+      content,
+      rows.length ? table("Buckets", ["Name", ">Created"], rows) : empty("bucket", "No buckets", reason),
+    );
+  };
+  const pager = new Pager(draw);
+  const find = searchBox("Find a bucket", (text) => {
+    [search, pager.page] = [text.trim().toLowerCase(), 0];
+    draw();
   });
-  place.append(h("h1", {}, "Buckets"), rows.length ? table("Buckets", ["Name", "Made"], rows) : h("p", {}, "This key may use no bucket."));
+  draw();
+  replace(
+    place,
+    pageHeader("Buckets"),
+    buckets.length > 10 && h("div", { class: "row" }, find),
+    content,
+    pager.element,
+  );
 }
 
 /** @type {import("./app.js").Page} */
 export async function showBuckets(place, session) {
-  if (session.accessKeyId) {
-    await showOwn(place);
-    return;
-  }
-  const [all, sized] = await Promise.all([read("ListBuckets", { access: "true" }), read("ListBuckets", { sizes: "true", limit: String(PAGE) })]);
-  /** @type {Map<string, Bucket>} */
-  const known = new Map();
-  for (const bucket of [...all, ...sized]) known.set(bucket.id, { ...known.get(bucket.id), ...bucket });
-  const buckets = [...known.values()].sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
-  let most = PAGE;
-  const list = h("div");
-  const filter = input({ name: "filter", label: "Find a bucket", type: "search" });
-  const words = /** @type {HTMLInputElement} */ (filter.querySelector("input"));
+  if (session.accessKeyId) return showOwnBuckets(place);
+  // A size costs a quorum read, so sizes are read only for the rows on screen. `index.html` starts these two requests.
+  const firstSizes = read("ListBuckets", { sizes: "true", limit: String(PAGE_SIZE) }).catch(() => []);
+  let buckets = await read("ListBuckets", { access: "true" });
+  /** @type {Map<string, Api.BucketSize | null | undefined>} */
+  const sizes = new Map((await firstSizes).map((bucket) => [bucket.id, bucket.size]));
+  let search = "";
+  const content = h("div");
+  const setups = h("div", { class: "stack" });
+  const options = FILTERS.map((label) => h("option", { value: label }, `Only ${label}`));
+  const filter = h(
+    "select",
+    { "aria-label": "Filter by property" },
+    h("option", { value: "" }, "All buckets"),
+    options,
+  );
+
+  const reload = async () => {
+    buckets = await read("ListBuckets", { access: "true" });
+    draw();
+  };
+  const create = () => button("New bucket", () => newBucket(session, reload), "main", { icon: "plus" });
+
+  /** @param {Api.BucketListItem} bucket */
+  const row = (bucket) => {
+    const name = nameOf(bucket);
+    const settings = settingsLink(bucket.globalAliases[0] ?? bucket.id);
+    const href = session.mayBrowse && bucket.globalAliases.length ? linkTo(name) : settings;
+    return [
+      nameCell(name, href, tags(bucket.access)),
+      ...usageCells(bucket, sizes.get(bucket.id)),
+      moment(bucket.created),
+      h(
+        "a",
+        { class: "button quiet square", href: settings, "aria-label": `Settings of ${name}`, title: "Settings" },
+        icon("settings"),
+      ),
+    ];
+  };
+
+  /** @param {Api.BucketListItem[]} shown */
+  const loadSizes = async (shown) => {
+    const ids = shown.map(({ id }) => id).filter((id) => !sizes.has(id));
+    if (ids.length === 0) return;
+    for (const id of ids) sizes.set(id, undefined);
+    const found = await read("ListBuckets", { sizes: "true", ids: ids.join(",") }).catch(() => []);
+    for (const id of ids) sizes.set(id, found.find((bucket) => bucket.id === id)?.size ?? null);
+    draw();
+  };
+
   const draw = () => {
-    const found = buckets.filter((bucket) => nameOf(bucket).includes(words.value.trim().toLowerCase()));
-    const rows = found.slice(0, most).map((bucket) => {
-      const name = nameOf(bucket);
-      return [
-        session.mayBrowse && bucket.globalAliases.length ? h("a", { href: linkTo(name) }, name) : name,
-        tags(bucket.access),
-        ...sizeCells(bucket),
-        moment(bucket.created),
-        h("a", { class: "button quiet", href: `#/settings/${encodeURIComponent(bucket.id)}`, "aria-label": `Settings of ${name}` }, "Settings"),
-      ];
-    });
-    const more = button(`Show more of ${count(found.length, "bucket")}`, () => {
-      most += PAGE;
-      draw();
-    });
-    list.replaceChildren(
-      found.length ? table("Buckets", ["Name", "Properties", ">Objects", ">Size", "Created", ""], rows) : h("p", {}, buckets.length ? "No bucket has such a name." : "There are no buckets yet."),
-      found.length > most ? more : "",
-    );
-    complete(found.slice(0, most));
+    const found = buckets
+      .filter((bucket) => [nameOf(bucket), ...bucket.globalAliases].some((name) => name.includes(search)))
+      .filter((bucket) => !filter.value || labels(bucket.access).includes(filter.value))
+      .sort((a, b) => (nameOf(a) < nameOf(b) ? -1 : 1));
+    const shown = pager.slice(found, count(found.length, "bucket"));
+    toolbar.hidden = buckets.length === 0;
+    replace(setups, unfinishedSetups(session, buckets, reload));
+    if (shown.length) {
+      replace(
+        content,
+        h(
+          "div",
+          { class: "bucket-list" },
+          table("Buckets", ["Name", ">Objects", ">Size", "~>Created", ""], shown.map(row)),
+        ),
+      );
+    } else if (buckets.length) {
+      replace(content, empty("search", "No matching buckets", "Change the search or the filter."));
+    } else {
+      replace(
+        content,
+        empty(
+          "bucket",
+          "No buckets yet",
+          "A bucket holds objects. Create one for files, backups or a website.",
+          create(),
+        ),
+      );
+    }
+    loadSizes(shown);
   };
-  /** @param {Bucket[]} shown */
-  const complete = async (shown) => {
-    const lacks = shown.filter((bucket) => !bucket.size).slice(0, PAGE);
-    if (lacks.length === 0) return;
-    /** @type {Bucket[]} */
-    const found = await read("ListBuckets", { sizes: "true", ids: lacks.map((bucket) => bucket.id).join(",") }).catch(() => []);
-    const sizes = new Map(found.map((bucket) => [bucket.id, bucket.size]));
-    for (const bucket of lacks) bucket.size = sizes.get(bucket.id);
-    // One that was deleted meanwhile is not asked for again and again.
-    if (lacks.some((bucket) => bucket.size)) draw();
+  const pager = new Pager(draw);
+  const restart = () => {
+    pager.page = 0;
+    draw();
   };
-  words.addEventListener("input", draw);
+  filter.addEventListener("change", restart);
+  const find = searchBox("Find a bucket", (text) => {
+    search = text.trim().toLowerCase();
+    restart();
+  });
+  const toolbar = h("div", { class: "row" }, find, filter);
   draw();
-  place.append(h("div", { class: "row" }, h("h1", {}, "Buckets"), button("New bucket", create, "main")), buckets.length > 10 ? filter : "", list);
+  place.append(pageHeader("Buckets", { actions: create() }), setups, toolbar, content, pager.element);
 }

@@ -1,246 +1,388 @@
-// What is in a bucket: folders, files, and what can be done with them.
+// The object browser: one folder of a bucket. Its address holds the search and the previewed object.
 
-import { ask as call, list, place as at, remove, s3 } from "./api.js";
-import { ask, button, complain, copyable, h, input, say, show, table } from "./dom.js";
-import { count, moment, size } from "./format.js";
-import { linkTo } from "./buckets.js";
-import { interrupted, uploads } from "./upload.js";
-import { deletedList, versionList } from "./versions.js";
+import { read } from "./api.js";
+import { bucketHeader } from "./bucket-frame.js";
+import { h, replace } from "./dom.js";
+import { hasThumbnail } from "./file-types.js";
+import { Folder } from "./folder.js";
+import { count } from "./format.js";
+import { icon } from "./icons.js";
+import { archiveUrl, linkTo } from "./links.js";
+import { confirmDelete, download, newFolder } from "./object-actions.js";
+import { ObjectList } from "./object-list.js";
+import { PAGE_SIZE, Pager } from "./pager.js";
+import { Preview } from "./preview.js";
+import { button, complain, empty, iconButton, notice, searchBox, segmented } from "./ui.js";
+import { uploads } from "./upload.js";
+import { acceptDrops, filePicker, interrupted } from "./upload-sources.js";
+import { showDeleted } from "./versions.js";
 
-/** Bytes of a text that are shown. */
-const TEXT = 256 * 1024;
+const VIEW_STORAGE = "hayloft object view ";
+const SEARCH_DELAY = 250;
+/** While files are uploaded, the folder is listed at most this often. */
+const REFRESH_DELAY = 1000;
 
-/**
- * Shows an object as far as a browser can.
- * @param {string} bucket
- * @param {string} key
- * @param {string} kind
- */
-async function preview(bucket, key, kind) {
-  const url = at(bucket, key);
-  if (kind.startsWith("image/")) return h("img", { src: url, alt: `Picture ${key}` });
-  if (kind.startsWith("video/")) return h("video", { src: url, controls: true, "aria-label": key });
-  if (kind.startsWith("audio/")) return h("audio", { src: url, controls: true, "aria-label": key });
-  if (kind === "application/pdf") return h("p", {}, h("a", { href: url, target: "_blank", rel: "noopener" }, "Open the document"));
-  if (/^text\/|json|xml|yaml|toml|javascript|x-sh/.test(kind)) {
-    const response = await s3("GET", url, undefined, { range: `bytes=0-${TEXT - 1}` });
-    return h("pre", { tabindex: "0", "aria-label": "Beginning of the text" }, await response.text());
-  }
-  return null;
-}
+/** @typedef {import("./folder.js").Order} Order */
 
-/**
- * @param {string} bucket
- * @param {string} key
- * @param {() => unknown} changed
- */
-async function details(bucket, key, changed) {
-  const head = await s3("HEAD", at(bucket, key));
-  const kind = head.headers.get("x-hayloft-content-type") ?? head.headers.get("content-type") ?? "";
-  const named = [...head.headers].filter(([name]) => name.startsWith("x-amz-meta-"));
-  const length = Number(head.headers.get("content-length"));
-  const shown = length > 0 ? await preview(bucket, key, kind).catch(() => null) : null;
-  const versions = await versionList(bucket, key, () => {
-    dialog.close();
-    return changed();
-  }).catch(() => null);
-  const share = () => ask({
-    title: "Share by a link",
-    text: "Whoever has the link can read this object, without a key, until it ends.",
-    fields: [{ name: "seconds", label: "For how long", value: "86400", options: [["3600", "an hour"], ["86400", "a day"], ["604800", "a week"]] }],
-    action: "Make the link",
-  }, async ({ seconds }) => {
-    const link = await call("share", "POST", { bucket, object: key, seconds: Number(seconds) });
-    const { hostname } = new URL(link.url);
-    const isLocal = /^(127(\.\d+){3}|\[::1\]|(.+\.)?localhost)$/.test(hostname);
-    const warning = h("p", { class: "warn" }, `This link names ${hostname}, so it works only on this machine. Set s3_api.public_url in the gateway's configuration to get links for others.`);
-    show("The link", copyable(link.url, "the link"), isLocal && warning, h("p", { class: "soft" }, `It ends on ${new Date(link.until).toLocaleString()}, or when the access key “${link.key}” is deleted.`));
+/** @type {Record<string, Order>} */
+const ORDERS = {
+  "Name, A to Z": { by: "key", descending: false },
+  "Name, Z to A": { by: "key", descending: true },
+  "Newest first": { by: "modified", descending: true },
+  "Oldest first": { by: "modified", descending: false },
+  "Largest first": { by: "size", descending: true },
+  "Smallest first": { by: "size", descending: false },
+};
+
+/** @param {Folder} folder */
+function breadcrumbs({ bucket, path }) {
+  const names = path.split("/").slice(0, -1);
+  const links = [bucket, ...names].map((name, depth) => {
+    const href = linkTo(
+      bucket,
+      names
+        .slice(0, depth)
+        .map((above) => `${above}/`)
+        .join(""),
+    );
+    const text = name || h("i", {}, "(empty name)");
+    return h("a", { href, "aria-current": depth === names.length && "location" }, depth === 0 && icon("bucket"), text);
   });
-  const dialog = show(
-    key.split("/").pop() || key,
-    shown ? h("div", { class: "preview" }, shown) : null,
-    h("dl", {},
-      h("dt", {}, "Size"), h("dd", {}, size(length)),
-      h("dt", {}, "Type"), h("dd", {}, kind),
-      h("dt", {}, "Changed"), h("dd", {}, moment(new Date(head.headers.get("last-modified") ?? 0).toISOString())),
-      named.flatMap(([name, value]) => [h("dt", {}, name.slice("x-amz-meta-".length)), h("dd", {}, value)])),
-    h("div", { class: "row" },
-      h("a", { class: "button main", href: at(bucket, key, { "response-content-disposition": `attachment; filename*=UTF-8''${encodeURIComponent(key.split("/").pop() ?? "")}` }) }, "Download"),
-      button("Share", share)),
-    versions,
+  return h("nav", { class: "folders grow", "aria-label": "Folders" }, links);
+}
+
+/**
+ * @typedef {object} BucketFacts
+ * @property {boolean | null} isVersioned whether deletions can be undone; `null` if unknown
+ * @property {boolean} hasVersions whether it may have noncurrent versions
+ * @property {boolean} isSnapshot
+ * @property {() => Promise<void>} refreshHeader
+ */
+
+class Browser {
+  #pager = new Pager(() => this.#turnPage());
+  #list;
+  #selection = h("div", { class: "row selection", role: "group", "aria-label": "Selection" });
+  #sortNote = h("div");
+  #nothing = h("div");
+  #order = h(
+    "select",
+    { "aria-label": "Sort" },
+    Object.keys(ORDERS).map((title) => h("option", {}, title)),
   );
-}
+  #search = searchBox("Search by prefix", (text) => this.#searchSoon(text));
+  /** @type {Preview | null} */
+  #preview = null;
+  /** Whether the preview has its own entry in the history, which closing it then removes. */
+  #wasPushed = false;
+  #isGallery;
+  #searchTimer = 0;
+  #refreshTimer = 0;
+  #stopped = new AbortController();
+  #folder;
+  #bucket;
 
-/**
- * Deletes objects, and all that lies in folders.
- * @param {string} bucket
- * @param {string[]} names
- * @param {(done: number) => void} progress
- */
-async function removeAll(bucket, names, progress) {
-  let done = 0;
-  const some = async (/** @type {string[]} */ keys) => {
-    if (keys.length === 0) return;
-    await remove(bucket, keys.map((key) => ({ key })));
-    done += keys.length;
-    progress(done);
-  };
-  const files = names.filter((name) => !name.endsWith("/"));
-  for (let from = 0; from < files.length; from += 1000) await some(files.slice(from, from + 1000));
-  for (const prefix of names.filter((name) => name.endsWith("/"))) {
-    for (;;) {
-      const { objects } = await list(bucket, { prefix, deep: true, max: 1000 });
-      if (objects.length === 0) break;
-      await some(objects.map((object) => object.key));
-    }
+  /**
+   * @param {Folder} folder loaded
+   * @param {BucketFacts} bucket
+   */
+  constructor(folder, bucket) {
+    this.#folder = folder;
+    this.#bucket = bucket;
+    this.#list = new ObjectList(folder, { select: () => this.#drawSelection(), sort: (order) => this.#sort(order) });
+    const chosen = localStorage.getItem(VIEW_STORAGE + folder.bucket);
+    const images = folder.items.filter(({ key }) => hasThumbnail(key)).length;
+    this.#isGallery = chosen ? chosen === "gallery" : images > folder.items.length / 2;
+    this.#order.addEventListener("change", () => this.#sort(ORDERS[this.#order.value] ?? folder.order));
   }
-  return done;
-}
 
-/**
- * The files of something that was dropped, folders included.
- * @param {DataTransfer} dropped
- * @returns {Promise<{file: File, path: string}[]>}
- */
-async function filesOf(dropped) {
-  const entries = [...dropped.items].map((item) => item.webkitGetAsEntry()).filter((entry) => entry !== null);
-  /** @type {{file: File, path: string}[]} */
-  const out = [];
-  const walk = async (/** @type {FileSystemEntry} */ entry, /** @type {string} */ above) => {
-    const path = above + entry.name;
-    if (entry.isFile) {
-      const file = await new Promise((resolve, reject) => /** @type {FileSystemFileEntry} */ (entry).file(resolve, reject));
-      out.push({ file: /** @type {File} */ (file), path });
+  /** @param {HTMLElement} place */
+  start(place) {
+    const { bucket, path } = this.#folder;
+    place.append(
+      h(
+        "div",
+        { class: "browser stack" },
+        this.#actions(),
+        !this.#bucket.isSnapshot && interrupted(bucket),
+        this.#toolbar(),
+        this.#sortNote,
+        this.#nothing,
+        this.#list.element,
+        this.#pager.element,
+        this.#selection,
+      ),
+    );
+    if (!this.#bucket.isSnapshot) acceptDrops(place, bucket, path);
+    const { signal } = this.#stopped;
+    uploads.addEventListener(
+      "uploaded",
+      () => (this.#refreshTimer ||= setTimeout(() => this.#refresh(), REFRESH_DELAY)),
+      { signal },
+    );
+    addEventListener("hashchange", () => this.#follow(true), { signal });
+    this.#draw();
+    // The router may discard a page that loaded too late, and a dialog must not outlive it.
+    setTimeout(() => signal.aborted || this.#follow(false));
+  }
+
+  stop() {
+    this.#stopped.abort();
+    clearTimeout(this.#searchTimer);
+    clearTimeout(this.#refreshTimer);
+    this.#list.stop();
+    this.#preview?.close();
+  }
+
+  #actions() {
+    const folder = this.#folder;
+    const { bucket, path } = folder;
+    const reload = () => this.#reload();
+    const zip = {
+      class: "button square",
+      href: archiveUrl(bucket, path),
+      "aria-label": "Download folder as ZIP",
+      title: "Download folder as ZIP",
+    };
+    const actions =
+      !this.#bucket.isSnapshot &&
+      h(
+        "div",
+        { class: "row" },
+        h("a", zip, icon("download")),
+        button("New folder", () => newFolder(folder, reload)),
+        filePicker(bucket, path, "folder"),
+        filePicker(bucket, path, "files"),
+      );
+    return h("div", { class: "row" }, breadcrumbs(folder), actions);
+  }
+
+  #toolbar() {
+    const { bucket, path, search } = this.#folder;
+    this.#showSearch(search);
+    const views = segmented(
+      "View",
+      [
+        ["list", "List", "list"],
+        ["gallery", "Gallery", "grid"],
+      ],
+      this.#isGallery ? "gallery" : "list",
+      (view) => {
+        localStorage.setItem(VIEW_STORAGE + bucket, view);
+        this.#isGallery = view === "gallery";
+        this.#draw();
+      },
+    );
+    const deleted =
+      this.#bucket.hasVersions &&
+      !this.#bucket.isSnapshot &&
+      button("Deleted", () => showDeleted(bucket, path, () => this.#reload()), "quiet", {
+        icon: "history",
+        title: "Deleted objects",
+      });
+    return h(
+      "div",
+      { class: "row toolbar" },
+      this.#search,
+      iconButton("refresh", "Refresh", () => this.#reload()),
+      deleted,
+      h("div", { class: "row arrangement" }, this.#order, views),
+    );
+  }
+
+  /** @param {string} text */
+  #showSearch(text) {
+    /** @type {HTMLInputElement} */ (this.#search.querySelector("input")).value = text;
+  }
+
+  #draw() {
+    const folder = this.#folder;
+    const { items, hasMore, isInKeyOrder, order, search } = folder;
+    const amount = count(items.length, "item");
+    const shown = this.#pager.slice(items, hasMore ? `${amount} loaded` : amount, hasMore && isInKeyOrder);
+    this.#list.draw(shown, this.#isGallery);
+    this.#order.selectedIndex = Object.values(ORDERS).findIndex(
+      ({ by, descending }) => by === order.by && descending === order.descending,
+    );
+    const more = button("Load more", () => folder.loadMore().then(() => this.#draw()), "small");
+    const note = `Sorted within the ${amount} loaded so far. The folder has more, which S3 lists only by name.`;
+    replace(
+      this.#sortNote,
+      hasMore && !isInKeyOrder && notice("info", h("div", { class: "row" }, h("span", { class: "grow" }, note), more)),
+    );
+    replace(
+      this.#nothing,
+      items.length === 0 &&
+        !hasMore &&
+        (search
+          ? empty(
+              "search",
+              "No matching objects",
+              `No name in this folder begins with “${search}”. The search is case-sensitive.`,
+            )
+          : empty(
+              "upload",
+              folder.path ? "This folder is empty" : "This bucket is empty",
+              !this.#bucket.isSnapshot && "Drop files or folders here to upload them.",
+            )),
+    );
+  }
+
+  #drawSelection() {
+    const folder = this.#folder;
+    const items = folder.items.filter(({ key }) => this.#list.selected.has(key));
+    // A snapshot has no ZIP downloads.
+    const canDownload = !this.#bucket.isSnapshot || (items.length === 1 && !items[0]?.isFolder);
+    this.#selection.hidden = items.length === 0;
+    replace(
+      this.#selection,
+      h("strong", { role: "status" }, `${items.length.toLocaleString("en")} selected`),
+      button("Select page", () => this.#list.selectPage(true), "quiet wide-only"),
+      button("Download", () => download(folder, items), "", { icon: "download", disabled: !canDownload }),
+      !this.#bucket.isSnapshot &&
+        button("Delete", () => confirmDelete(folder, items, this.#bucket.isVersioned, () => this.#reload()), "danger", {
+          icon: "trash",
+        }),
+      iconButton("close", "Clear selection", () => this.#list.clearSelection()),
+    );
+  }
+
+  /** @param {Order} order */
+  #sort(order) {
+    this.#folder.sort(order);
+    this.#pager.page = 0;
+    this.#draw();
+  }
+
+  async #turnPage() {
+    const folder = this.#folder;
+    if (folder.isInKeyOrder && (this.#pager.page + 1) * PAGE_SIZE > folder.items.length) await folder.loadMore();
+    this.#draw();
+  }
+
+  async #reload(isSearch = false) {
+    await this.#folder.reload();
+    if (this.#stopped.signal.aborted) return;
+    const keys = new Set(this.#folder.items.map(({ key }) => key));
+    for (const key of this.#list.selected) if (!keys.has(key)) this.#list.selected.delete(key);
+    this.#draw();
+    if (!isSearch) this.#bucket.refreshHeader();
+  }
+
+  #refresh() {
+    this.#refreshTimer = 0;
+    this.#reload().catch(complain);
+  }
+
+  /** @param {string} prefix */
+  #searchSoon(prefix) {
+    clearTimeout(this.#searchTimer);
+    this.#searchTimer = setTimeout(() => {
+      this.#address({ prefix });
+      this.#find(prefix);
+    }, SEARCH_DELAY);
+  }
+
+  /** @param {string} prefix */
+  #find(prefix) {
+    this.#folder.search = prefix;
+    this.#pager.page = 0;
+    this.#reload(true).catch(complain);
+  }
+
+  /**
+   * Changes the address without adding to the history.
+   * @param {{prefix?: string, object?: string, version?: string}} query
+   */
+  #address(query) {
+    const { bucket, path, search } = this.#folder;
+    history.replaceState(null, "", linkTo(bucket, path, { prefix: search, ...query }));
+  }
+
+  /**
+   * Shows what the address names.
+   * @param {boolean} isNavigation whether the user came from another address of this page
+   */
+  #follow(isNavigation) {
+    const query = new URLSearchParams(location.hash.split("?").slice(1).join("?"));
+    const [key, prefix] = [query.get("object"), query.get("prefix") ?? ""];
+    if (isNavigation && prefix !== this.#folder.search) {
+      this.#showSearch(prefix);
+      this.#find(prefix);
+    }
+    if (!key) {
+      this.#preview?.close();
+      this.#preview = null;
       return;
     }
-    const reader = /** @type {FileSystemDirectoryEntry} */ (entry).createReader();
-    for (;;) {
-      /** @type {FileSystemEntry[]} */
-      const some = await new Promise((resolve, reject) => reader.readEntries(resolve, reject));
-      if (some.length === 0) return;
-      for (const inner of some) await walk(inner, `${path}/`);
-    }
-  };
-  for (const entry of entries) await walk(entry, "");
-  return out;
+    if (!this.#preview) this.#wasPushed = isNavigation;
+    this.#preview ??= this.#openPreview();
+    this.#preview.show(key, query.get("version") ?? "");
+  }
+
+  #openPreview() {
+    const folder = this.#folder;
+    /** @type {(object?: string, version?: string) => void} */
+    const go = (object, version) => {
+      if (!this.#preview || this.#stopped.signal.aborted) return;
+      this.#address({ object, version });
+      this.#follow(false);
+    };
+    const closed = () => {
+      if (!this.#wasPushed) return go();
+      this.#wasPushed = false;
+      history.back();
+    };
+    const changed = () => this.#reload();
+    /** @param {string} key */
+    const remove = (key) =>
+      confirmDelete(folder, [{ key, isFolder: false }], this.#bucket.isVersioned, async () => {
+        const objects = folder.items.filter((item) => !item.isFolder);
+        const index = objects.findIndex((item) => item.key === key);
+        await changed();
+        const isKept = folder.items.some((item) => item.key === key);
+        const neighbour = isKept ? key : (objects[index + 1] ?? objects[index - 1])?.key;
+        if (neighbour) go(neighbour);
+        else closed();
+      });
+    return new Preview({ folder, go, closed, changed, remove: this.#bucket.isSnapshot ? null : remove });
+  }
 }
 
 /** @type {import("./app.js").Page} */
-export async function showObjects(place, session, [bucket = "", ...path]) {
-  const prefix = path.slice(0, -1).map((part) => `${part}/`).join("") + (path[path.length - 1] ?? "");
-  const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-  /** @type {import("./api.js").Listing} */
-  let shown = { folders: [], objects: [], next: "" };
-  /** @type {Set<string>} */
-  const chosen = new Set();
-  const content = h("div");
-  const bar = h("div", { class: "row" });
-
-  const choice = (/** @type {string} */ name) => {
-    const box = h("input", { type: "checkbox", checked: chosen.has(name), "aria-label": `Choose ${name}` });
-    box.addEventListener("change", () => {
-      if (box.checked) chosen.add(name);
-      else chosen.delete(name);
-      drawBar();
-    });
-    return box;
-  };
-  const draw = () => {
-    const folders = shown.folders.map((name) => [choice(name), h("a", { class: "folder", href: linkTo(bucket, name) }, name.slice(folder.length)), "", ""]);
-    const objects = shown.objects.filter((object) => object.key !== folder).map((object) => {
-      const open = h("button", { type: "button", class: "link" }, object.key.slice(folder.length));
-      open.addEventListener("click", () => details(bucket, object.key, reload).catch(complain));
-      return [choice(object.key), open, size(object.size), moment(object.modified)];
-    });
-    const more = button("Show more", async () => {
-      const next = await list(bucket, { prefix, token: shown.next });
-      shown = { folders: [...shown.folders, ...next.folders], objects: [...shown.objects, ...next.objects], next: next.next };
-      draw();
-    });
-    const rows = [...folders, ...objects];
-    content.replaceChildren(rows.length ? table("Objects", ["", "Name", ">Size", "Changed"], rows) : h("p", { class: "empty" }, "Nothing is here. Drop files to upload them."), shown.next ? more : "");
-  };
-  const reload = async () => {
-    shown = await list(bucket, { prefix });
-    chosen.clear();
-    draw();
-    drawBar();
-  };
-
-  /** @param {boolean} directory */
-  const picker = (directory) => {
-    const id = directory ? "choose-folder" : "choose-files";
-    const choose = h("input", { type: "file", multiple: true, id, class: "unseen", webkitdirectory: directory });
-    choose.addEventListener("change", () => {
-      uploads.add(bucket, [...(choose.files ?? [])].map((file) => ({ file, key: folder + (file.webkitRelativePath || file.name) })));
-      choose.value = "";
-    });
-    return [choose, h("label", { class: directory ? "button" : "button main", for: id }, directory ? "Upload a folder" : "Upload files")];
-  };
-  const newFolder = () => ask({ title: "New folder", fields: [{ name: "name", label: "Name", required: true }], action: "Make it" }, async ({ name = "" }) => {
-    await s3("PUT", at(bucket, `${folder}${name.replace(/\/+$/, "")}/`), new Blob([]));
-    await reload();
-  });
-  const removeChosen = () => {
-    const names = [...chosen];
-    ask({ title: `Delete ${count(names.length, "entry", "entries")}?`, text: "Folders go with all that is in them. Where the bucket keeps versions, everything can be brought back.", action: "Delete", kind: "danger" }, async () => {
-      const done = await removeAll(bucket, names, (number) => (document.title = `${number} deleted`));
-      say(`${count(done, "object")} deleted.`);
-      await reload();
-    });
-  };
-  const deleted = async () => {
-    const content = h("div");
-    /** @returns {Promise<void>} */
-    const draw = async () => content.replaceChildren(await deletedList(bucket, folder, async () => Promise.all([draw(), reload()])));
-    await draw();
-    show("Deleted here", content);
-  };
-  const drawBar = () => {
-    const archive = `archive?${new URLSearchParams({ bucket, prefix: folder })}`;
-    bar.replaceChildren(
-      ...(chosen.size
-        ? [button(`Delete ${chosen.size}`, removeChosen, "danger"), button("Choose none", () => { chosen.clear(); draw(); drawBar(); }, "quiet")]
-        : [...picker(false), ...picker(true), button("New folder", newFolder), h("a", { class: "button", href: archive }, "Download all as ZIP"), button("Deleted", deleted, "quiet")]),
-    );
-  };
-
-  const steps = folder.split("/").slice(0, -1);
-  const crumbs = h(
-    "nav",
-    { "aria-label": "Folders", class: "crumbs" },
-    h("a", { href: "#/buckets" }, "Buckets"),
-    h("a", { href: linkTo(bucket) }, bucket),
-    steps.map((step, i) => h("a", { href: linkTo(bucket, `${steps.slice(0, i + 1).join("/")}/`) }, step || "/")),
+export async function showObjects(place, session, [bucket = "", ...segments], query) {
+  const folder = new Folder(
+    bucket,
+    segments
+      .slice(0, -1)
+      .map((segment) => `${segment}/`)
+      .join(""),
   );
-  const search = input({ name: "prefix", label: "Names that begin with", type: "search", value: prefix.slice(folder.length) });
-  search.querySelector("input")?.addEventListener("change", (event) => {
-    location.hash = linkTo(bucket, folder + /** @type {HTMLInputElement} */ (event.target).value);
-  });
-  place.addEventListener("dragover", (event) => {
-    event.preventDefault();
-    place.classList.add("drop");
-  });
-  place.addEventListener("dragleave", () => place.classList.remove("drop"));
-  place.addEventListener("drop", async (event) => {
-    event.preventDefault();
-    place.classList.remove("drop");
-    if (!event.dataTransfer) return;
-    const files = await filesOf(event.dataTransfer).catch((error) => (complain(error), []));
-    uploads.add(bucket, files.map(({ file, path: name }) => ({ file, key: folder + name })));
-  });
-  /** @type {ReturnType<typeof setTimeout> | undefined} */
-  let soon;
-  uploads.arrived = (into, key) => {
-    if (into !== bucket || !key.startsWith(folder)) return;
-    clearTimeout(soon);
-    soon = setTimeout(() => reload().catch(() => undefined), 500);
+  // A last segment without a slash is a search too.
+  folder.search = query.get("prefix") ?? segments.at(-1) ?? "";
+  const [name = "", snapshot] = bucket.split("@");
+  // Objects can be browsed even if the bucket's details cannot be read.
+  const readInfo = async () =>
+    session.accessKeyId ? null : read("GetBucketInfo", { globalAlias: name, access: "true" }).catch(() => null);
+  const [info] = await Promise.all([readInfo(), folder.reload()]);
+  const header = h("div", { class: "stack" }, bucketHeader(session, name, info, "objects"));
+  const refreshHeader = async () => {
+    const fresh = await readInfo();
+    if (fresh) replace(header, bucketHeader(session, name, fresh, "objects"));
   };
-  await reload();
-  const settings = session.accessKeyId ? "" : h("a", { class: "button quiet", href: `#/settings/${encodeURIComponent(bucket)}` }, "Settings");
-  place.append(crumbs, h("div", { class: "row" }, h("h1", {}, steps[steps.length - 1] ?? bucket), settings), interrupted(bucket) ?? "", bar, search, content);
-  return () => {
-    uploads.arrived = () => undefined;
-    clearTimeout(soon);
-  };
+  const current = h("a", { href: linkTo(name, folder.path) }, "Show the current objects");
+  replace(
+    place,
+    header,
+    snapshot && notice("info", "This is the read-only snapshot ", h("strong", {}, snapshot), ". ", current),
+  );
+  const isVersioned = info && info.access?.versioning === "enabled";
+  const browser = new Browser(folder, {
+    isVersioned,
+    hasVersions: !info || Boolean(info.settings?.versioning),
+    isSnapshot: Boolean(snapshot),
+    refreshHeader,
+  });
+  browser.start(place);
+  return () => browser.stop();
 }

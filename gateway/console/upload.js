@@ -1,36 +1,42 @@
-// Uploads of any size. Large files go in parts, several at a time; what fails is tried again until it works. What a reload or a closed
-// browser interrupts goes on when the same file is chosen again: the store knows which parts it has.
+// The upload queue. Large files go in parts, several at a time, and failed requests are retried. An upload that a reload
+// interrupts resumes when the same file is selected again, because the store knows which parts it has.
 
 import { checksum, place, s3, textOf, toXml, xmlOf } from "./api.js";
-import { button, complain, h, say } from "./dom.js";
+import { h, replace } from "./dom.js";
 import { count, size } from "./format.js";
+import { icon } from "./icons.js";
+import { iconButton, messageOf } from "./ui.js";
 
-/** Files up to this size go in one piece; others in parts of at least so much, at most 10,000. */
+/** The largest file that goes in one request, and the smallest part. */
 const PART = 16 * 2 ** 20;
-const MOST_PARTS = 10000;
-/** Pieces on their way at once. */
-const AT_ONCE = 4;
-/** Where unfinished uploads are remembered. */
+const MAX_PARTS = 10000;
+/** Files in progress, and parts in progress per file. */
+const CONCURRENCY = 4;
+/** The browser's record of incomplete uploads. */
 const STORE = "hayloft uploads";
-const LONGEST_PAUSE = 20000;
+const MAX_BACKOFF = 20000;
+const ROWS_SHOWN = 100;
 
 /**
- * @typedef {object} Begun an upload that the store knows
+ * @typedef {object} Incomplete a multipart upload that the store knows
  * @property {string} bucket
  * @property {string} key
  * @property {string} id
  * @property {number} size
- * @property {number} changed when the file was, so that another one of the same name is not taken for it
+ * @property {number} changed the file's modification time, which tells it from another of the same name
  */
-/** @typedef {{file: File, bucket: string, key: string, sent: number, state: "waits" | "runs" | "done" | "failed" | "stopped", stop: AbortController, row: HTMLElement}} Upload */
+/** @typedef {{file: File, bucket: string, key: string, sent: number, state: "queued" | "running" | "done" | "failed" | "cancelled", error?: string, stop: AbortController, row: HTMLElement}} Upload */
 
-/** @returns {Begun[]} */
-function remembered() {
+/** @param {Upload} upload */
+const isActive = ({ state }) => state === "queued" || state === "running";
+
+/** @returns {Incomplete[]} */
+export function remembered() {
   return JSON.parse(localStorage.getItem(STORE) ?? "[]");
 }
 
-/** @param {(all: Begun[]) => Begun[]} change */
-function remember(change) {
+/** @param {(all: Incomplete[]) => Incomplete[]} change */
+export function remember(change) {
   localStorage.setItem(STORE, JSON.stringify(change(remembered())));
 }
 
@@ -41,18 +47,22 @@ function remember(change) {
 function pause(ms, signal) {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(resolve, ms);
-    signal.addEventListener("abort", () => {
-      clearTimeout(timer);
-      reject(signal.reason);
-    }, { once: true });
+    signal.addEventListener(
+      "abort",
+      () => {
+        clearTimeout(timer);
+        reject(signal.reason);
+      },
+      { once: true },
+    );
   });
 }
 
-/** What can't be mended by trying again. */
-class Final extends Error {}
+/** A refusal that a retry cannot fix. */
+class PermanentError extends Error {}
 
 /**
- * Sends a piece, with its progress. (`fetch` tells of none.)
+ * Sends a body and reports the progress, which `fetch` cannot do.
  * @param {string} url
  * @param {Blob} body
  * @param {Record<string, string>} headers
@@ -62,9 +72,11 @@ class Final extends Error {}
  */
 function put(url, body, headers, signal, progress) {
   return new Promise((resolve, reject) => {
+    signal.throwIfAborted();
     const request = new XMLHttpRequest();
     request.open("PUT", url);
-    for (const [name, value] of Object.entries({ ...headers, "x-hayloft-console": "1" })) request.setRequestHeader(name, value);
+    for (const [name, value] of Object.entries({ ...headers, "x-hayloft-console": "1" }))
+      request.setRequestHeader(name, value);
     request.upload.addEventListener("progress", (event) => progress(event.loaded));
     request.addEventListener("load", () => {
       if (request.status < 300) {
@@ -73,26 +85,25 @@ function put(url, body, headers, signal, progress) {
       }
       const xml = new DOMParser().parseFromString(request.responseText, "application/xml");
       const text = textOf(xml, "Message") || `The gateway answered ${request.status}.`;
-      reject(request.status >= 500 || request.status === 429 ? new Error(text) : new Final(text));
+      reject(request.status >= 500 || request.status === 429 ? new Error(text) : new PermanentError(text));
     });
-    request.addEventListener("error", () => reject(new Error("The gateway can't be reached.")));
+    request.addEventListener("error", () => reject(new Error("The gateway cannot be reached.")));
     request.addEventListener("abort", () => reject(signal.reason));
     signal.addEventListener("abort", () => request.abort(), { once: true });
     request.send(body);
   });
 }
 
-class Uploads {
+/** Dispatches `uploaded` for each completed file. */
+class Uploads extends EventTarget {
   /** @type {Upload[]} */
   all = [];
   running = 0;
   /** @type {HTMLElement | null} */
   panel = null;
-  /** Told when a file has arrived. @type {(bucket: string, key: string) => void} */
-  arrived = () => undefined;
 
   isBusy() {
-    return this.all.some((upload) => ["waits", "runs"].includes(upload.state));
+    return this.all.some(isActive);
   }
 
   /**
@@ -103,7 +114,7 @@ class Uploads {
     for (const { file, key } of files) {
       const row = h("li");
       /** @type {Upload} */
-      const upload = { file, bucket, key, sent: 0, state: "waits", stop: new AbortController(), row };
+      const upload = { file, bucket, key, sent: 0, state: "queued", stop: new AbortController(), row };
       this.all.push(upload);
       this.draw(upload);
     }
@@ -112,8 +123,8 @@ class Uploads {
   }
 
   next() {
-    while (this.running < AT_ONCE) {
-      const upload = this.all.find((one) => one.state === "waits");
+    while (this.running < CONCURRENCY) {
+      const upload = this.all.find((one) => one.state === "queued");
       if (!upload) return;
       this.running += 1;
       this.run(upload).finally(() => {
@@ -125,34 +136,39 @@ class Uploads {
 
   /** @param {Upload} upload */
   async run(upload) {
-    upload.state = "runs";
+    upload.state = "running";
     this.draw(upload);
     try {
-      await (upload.file.size <= PART ? this.whole(upload) : this.inParts(upload));
+      await (upload.file.size <= PART ? this.sendWhole(upload) : this.sendInParts(upload));
       upload.state = "done";
-      this.arrived(upload.bucket, upload.key);
+      this.dispatchEvent(new Event("uploaded"));
     } catch (error) {
-      upload.state = upload.stop.signal.aborted ? "stopped" : "failed";
-      if (upload.state === "failed") complain(error);
+      upload.state = upload.stop.signal.aborted ? "cancelled" : "failed";
+      upload.error = messageOf(error);
     }
     this.draw(upload);
     this.showPanel();
   }
 
   /**
-   * Tries until it works, or can't.
+   * Retries with backoff until the attempt succeeds, is refused or is cancelled.
    * @template T
    * @param {Upload} upload
    * @param {() => Promise<T>} attempt
    * @returns {Promise<T>}
    */
-  async insist(upload, attempt) {
-    for (let wait = 500; ; wait = Math.min(2 * wait, LONGEST_PAUSE)) {
+  async retry(upload, attempt) {
+    for (let wait = 500; ; wait = Math.min(2 * wait, MAX_BACKOFF)) {
       try {
         return await attempt();
       } catch (error) {
         const status = /** @type {{status?: number}} */ (error).status ?? 0;
-        if (error instanceof Final || upload.stop.signal.aborted || (status >= 400 && status < 500 && status !== 429)) throw error;
+        if (
+          error instanceof PermanentError ||
+          upload.stop.signal.aborted ||
+          (status >= 400 && status < 500 && status !== 429)
+        )
+          throw error;
         await pause(wait * (0.5 + Math.random()), upload.stop.signal);
       }
     }
@@ -164,16 +180,16 @@ class Uploads {
    * @param {Record<string, string>} query
    * @param {Record<string, string>} headers
    */
-  async piece(upload, piece, query, headers) {
+  async send(upload, piece, query, headers) {
     const sum = checksum(new Uint8Array(await piece.arrayBuffer()));
-    let told = 0;
+    let reported = 0;
     const progress = (/** @type {number} */ sent) => {
-      upload.sent += sent - told;
-      told = sent;
+      upload.sent += sent - reported;
+      reported = sent;
       this.draw(upload);
     };
     const url = place(upload.bucket, upload.key, Object.keys(query).length ? query : undefined);
-    const etag = await this.insist(upload, () => {
+    const etag = await this.retry(upload, () => {
       progress(0);
       return put(url, piece, { ...headers, "x-amz-checksum-crc32": sum }, upload.stop.signal, progress);
     });
@@ -182,15 +198,15 @@ class Uploads {
   }
 
   /** @param {Upload} upload */
-  async whole(upload) {
+  async sendWhole(upload) {
     const { file } = upload;
-    await this.piece(upload, file, {}, { "content-type": file.type || "application/octet-stream" });
+    await this.send(upload, file, {}, { "content-type": file.type || "application/octet-stream" });
   }
 
   /** @param {Upload} upload */
-  async inParts(upload) {
+  async sendInParts(upload) {
     const { file, bucket, key } = upload;
-    const step = Math.max(PART, Math.ceil(file.size / MOST_PARTS / 2 ** 20) * 2 ** 20);
+    const step = Math.max(PART, Math.ceil(file.size / MAX_PARTS / 2 ** 20) * 2 ** 20);
     const { id, parts } = await this.begin(upload);
     /** @type {{number: number, from: number}[]} */
     const missing = [];
@@ -201,15 +217,26 @@ class Uploads {
     const work = async () => {
       for (let part = missing.shift(); part; part = missing.shift()) {
         const { number, from } = part;
-        const done = await this.piece(upload, file.slice(from, from + step), { partNumber: String(number), uploadId: id }, {});
+        const done = await this.send(
+          upload,
+          file.slice(from, from + step),
+          { partNumber: String(number), uploadId: id },
+          {},
+        );
         parts.set(number, done);
       }
     };
-    await Promise.all(Array.from({ length: AT_ONCE }, work));
+    await Promise.all(Array.from({ length: CONCURRENCY }, work));
     const sorted = [...parts].sort(([a], [b]) => a - b);
-    const body = toXml("CompleteMultipartUpload", sorted.map(([number, { etag, sum }]) => ({ ETag: etag, ChecksumCRC32: sum, PartNumber: String(number) })), "Part");
-    await this.insist(upload, async () => {
-      const response = await s3("POST", place(bucket, key, { uploadId: id }), body, { "content-type": "application/xml" });
+    const body = toXml(
+      "CompleteMultipartUpload",
+      sorted.map(([number, { etag, sum }]) => ({ ETag: etag, ChecksumCRC32: sum, PartNumber: String(number) })),
+      "Part",
+    );
+    await this.retry(upload, async () => {
+      const response = await s3("POST", place(bucket, key, { uploadId: id }), body, {
+        "content-type": "application/xml",
+      });
       const error = (await xmlOf(response)).querySelector("Error");
       if (error) throw new Error(textOf(error, "Message"));
     });
@@ -217,33 +244,39 @@ class Uploads {
   }
 
   /**
-   * Begins an upload, or finds the one that was interrupted, with the parts that arrived.
+   * Creates a multipart upload, or finds an interrupted one with its completed parts.
    * @param {Upload} upload
    * @returns {Promise<{id: string, parts: Map<number, {etag: string, sum: string}>}>}
    */
   async begin(upload) {
     const { file, bucket, key } = upload;
-    const isSame = (/** @type {Begun} */ one) => one.bucket === bucket && one.key === key && one.size === file.size && one.changed === file.lastModified;
+    const isSame = (/** @type {Incomplete} */ one) =>
+      one.bucket === bucket && one.key === key && one.size === file.size && one.changed === file.lastModified;
     const before = remembered().find(isSame);
     if (before) {
-      const parts = await this.insist(upload, () => this.parts(before)).catch(() => null);
+      const parts = await this.retry(upload, () => this.parts(before)).catch(() => null);
       if (parts) return { id: before.id, parts };
       remember((all) => all.filter((one) => one.id !== before.id));
     }
     const headers = { "content-type": file.type || "application/octet-stream", "x-amz-checksum-algorithm": "CRC32" };
-    const xml = await this.insist(upload, async () => xmlOf(await s3("POST", place(bucket, key, { uploads: "" }), undefined, headers)));
+    const xml = await this.retry(upload, async () =>
+      xmlOf(await s3("POST", place(bucket, key, { uploads: "" }), undefined, headers)),
+    );
     const id = textOf(xml, "UploadId");
     remember((all) => [...all, { bucket, key, id, size: file.size, changed: file.lastModified }]);
     return { id, parts: new Map() };
   }
 
-  /** @param {Begun} begun */
+  /** @param {Incomplete} upload */
   async parts({ bucket, key, id }) {
     const parts = new Map();
-    for (let marker = "0"; marker; ) {
+    for (let marker = "0"; marker;) {
       const xml = await xmlOf(await s3("GET", place(bucket, key, { uploadId: id, "part-number-marker": marker })));
       for (const part of xml.querySelectorAll("Part")) {
-        parts.set(Number(textOf(part, "PartNumber")), { etag: textOf(part, "ETag"), sum: textOf(part, "ChecksumCRC32") });
+        parts.set(Number(textOf(part, "PartNumber")), {
+          etag: textOf(part, "ETag"),
+          sum: textOf(part, "ChecksumCRC32"),
+        });
       }
       marker = textOf(xml, "IsTruncated") === "true" ? textOf(xml, "NextPartNumberMarker") : "";
     }
@@ -252,77 +285,83 @@ class Uploads {
 
   /** @param {Upload} upload */
   draw(upload) {
-    const { file, key, state, sent, row, stop } = upload;
-    const words = { waits: "waits", runs: `${size(sent)} of ${size(file.size)}`, done: "is there", failed: "failed", stopped: "stopped" };
-    const again = () => {
-      upload.state = "waits";
-      upload.sent = 0;
-      upload.stop = new AbortController();
-      this.draw(upload);
-      this.next();
-    };
-    let action = null;
-    if (state === "waits" || state === "runs") action = button("Stop", () => stop.abort(new Error("stopped")), "quiet", { "aria-label": `Stop ${key}` });
-    else if (state !== "done") action = button("Again", again, "quiet", { "aria-label": `Send ${key} again` });
-    // The button keeps its focus while only figures change.
+    const { file, key, state, sent, row } = upload;
+    const status = {
+      queued: "Queued",
+      running: `${size(sent)} of ${size(file.size)}`,
+      done: size(file.size),
+      failed: `Failed: ${upload.error}`,
+      cancelled: "Cancelled",
+    }[state];
+    const part = file.size ? sent / file.size : 1;
+    // Updating in place keeps the focus on the button.
     if (row.dataset.state === state) {
-      const [progress, text] = [row.querySelector("progress"), row.querySelector(".soft")];
-      if (progress) progress.value = file.size ? sent / file.size : 1;
-      if (text) text.textContent = words[state];
+      row.querySelector("progress")?.setAttribute("value", String(part));
+      row.querySelector("small")?.replaceChildren(status);
       return;
     }
     row.dataset.state = state;
-    row.replaceChildren(
-      h("span", { class: "name" }, key),
-      state === "runs" ? h("progress", { max: 1, value: file.size ? sent / file.size : 1, "aria-label": `Progress of ${key}` }) : "",
-      h("span", { class: state === "failed" ? "bad" : "soft" }, words[state]),
-      action ?? "",
+    /** @param {Upload["state"]} next */
+    const become = (next) => {
+      upload.state = next;
+      this.draw(upload);
+      this.next();
+      this.showPanel();
+    };
+    const cancel = () => (state === "queued" ? become("cancelled") : upload.stop.abort(new Error("Cancelled")));
+    const retry = () => {
+      Object.assign(upload, { sent: 0, stop: new AbortController() });
+      become("queued");
+    };
+    const action = isActive(upload)
+      ? iconButton("close", `Cancel ${key}`, cancel)
+      : iconButton("refresh", `Retry ${key}`, retry);
+    replace(
+      row,
+      h(
+        "div",
+        { class: "grow" },
+        h("span", { class: "name", title: key }, key),
+        h("small", { class: state === "failed" && "bad" }, status),
+        state === "running" && h("progress", { max: 1, value: part, "aria-label": `Progress of ${key}` }),
+      ),
+      state === "done" ? icon("good", "good") : action,
     );
   }
 
   showPanel() {
     this.panel?.remove();
     if (this.all.length === 0) return;
-    const open = this.all.filter((upload) => upload.state !== "done");
-    const title = open.length ? `${count(open.length, "upload")} under way` : `${count(this.all.length, "file")} arrived`;
+    const inState = (/** @type {string[]} */ ...states) => this.all.filter((upload) => states.includes(upload.state));
+    const [active, failed, done] = [this.all.filter(isActive), inState("failed"), inState("done")];
+    const title = active.length
+      ? `Uploading ${count(active.length, "file")}`
+      : `${count(done.length, "file")} uploaded`;
     const clear = () => {
-      this.all = this.all.filter((upload) => ["waits", "runs"].includes(upload.state));
+      this.all = this.all.filter(isActive);
       this.showPanel();
     };
-    const shown = [...open, ...this.all.filter((upload) => upload.state === "done")].slice(0, 200);
-    this.panel = h("aside", { class: "uploads card", "aria-label": "Uploads" }, h("div", { class: "row" }, h("h2", {}, title), button("Clear", clear, "quiet", { "aria-label": "Clear finished uploads" })), h("ul", {}, shown.map((upload) => upload.row)));
+    const rows = [...failed, ...active, ...inState("cancelled"), ...done]
+      .slice(0, ROWS_SHOWN)
+      .map((upload) => upload.row);
+    this.panel = h(
+      "aside",
+      { class: "uploads", "aria-label": "Uploads" },
+      h(
+        "div",
+        { class: "row" },
+        h(
+          "h2",
+          { class: "grow" },
+          title,
+          failed.length > 0 && h("span", { class: "bad" }, `, ${failed.length} failed`),
+        ),
+        active.length < this.all.length && iconButton("close", "Clear finished uploads", clear),
+      ),
+      h("ul", { class: "plain", tabindex: "0", "aria-label": "Files" }, rows),
+    );
     document.body.append(this.panel);
   }
 }
 
 export const uploads = new Uploads();
-
-/**
- * Says which uploads of a bucket were interrupted, and goes on with them when their files are chosen.
- * @param {string} bucket
- */
-export function interrupted(bucket) {
-  const running = new Set(uploads.all.map((upload) => `${upload.bucket}/${upload.key}`));
-  const left = remembered().filter((one) => one.bucket === bucket && !running.has(`${one.bucket}/${one.key}`));
-  if (left.length === 0) return null;
-  const choose = h("input", { type: "file", multiple: true, id: "go-on", class: "unseen" });
-  choose.addEventListener("change", () => {
-    const files = [...(choose.files ?? [])];
-    const found = left.flatMap((one) => files.filter((file) => one.key.endsWith(file.name) && file.size === one.size && file.lastModified === one.changed).map((file) => ({ file, key: one.key })));
-    if (found.length === 0) say("These are other files than those that were interrupted.", "bad");
-    uploads.add(bucket, found);
-    card.remove();
-  });
-  const forget = async () => {
-    for (const one of left) await s3("DELETE", place(one.bucket, one.key, { uploadId: one.id })).catch(() => undefined);
-    remember((all) => all.filter((one) => !left.some((gone) => gone.id === one.id)));
-    card.remove();
-  };
-  const card = h(
-    "section",
-    { class: "card warn" },
-    h("p", {}, h("strong", {}, `${count(left.length, "upload")} ${left.length === 1 ? "was" : "were"} interrupted: `), left.map((one) => one.key).join(", ")),
-    h("div", { class: "row" }, choose, h("label", { class: "button main", for: "go-on" }, "Choose the files again to go on"), button("Give them up", forget, "quiet")),
-  );
-  return card;
-}

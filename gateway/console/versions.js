@@ -1,95 +1,213 @@
-// Earlier versions of an object, and the way back to them.
+// The version history of an object, and the deleted objects of a folder.
 
-import { place, remove, s3, textOf, xmlOf } from "./api.js";
-import { ask, button, h, say, table } from "./dom.js";
-import { moment, size } from "./format.js";
+import { decodeKey, place, Refused, remove, s3, textOf, xmlOf } from "./api.js";
+import { h, replace } from "./dom.js";
+import { count, moment, size } from "./format.js";
+import { icon } from "./icons.js";
+import { downloadUrl, linkTo } from "./links.js";
+import { Pager } from "./pager.js";
+import { ask, badge, button, empty, iconButton, say, show, table } from "./ui.js";
+
+/** Requests that one search for deleted objects makes at most. S3 cannot list only delete markers. */
+const SEARCH_REQUESTS = 5;
 
 /** @typedef {{key: string, id: string, isLatest: boolean, isMarker: boolean, modified: string, size: number}} Version */
+/** @typedef {Record<string, string>} Query */
 
 /**
- * A page of versions.
+ * A page of versions, newest first for each key.
  * @param {string} bucket
- * @param {Record<string, string>} query
+ * @param {Query} query
+ * @returns {Promise<{versions: Version[], next: Query | null}>}
  */
-export async function listVersions(bucket, query) {
-  const xml = await xmlOf(await s3("GET", place(bucket, "", { versions: "", ...query })));
-  /** @type {Version[]} */
+async function listVersions(bucket, query) {
+  const xml = await xmlOf(await s3("GET", place(bucket, "", { versions: "", "encoding-type": "url", ...query })));
   const versions = [...xml.querySelectorAll("Version, DeleteMarker")].map((entry) => ({
-    key: textOf(entry, "Key"),
+    key: decodeKey(textOf(entry, "Key")),
     id: textOf(entry, "VersionId"),
     isLatest: textOf(entry, "IsLatest") === "true",
     isMarker: entry.nodeName === "DeleteMarker",
     modified: textOf(entry, "LastModified"),
     size: Number(textOf(entry, "Size")),
   }));
-  return { versions, nextKey: textOf(xml, "NextKeyMarker"), nextVersion: textOf(xml, "NextVersionIdMarker") };
+  const [key, id] = [decodeKey(textOf(xml, "NextKeyMarker")), textOf(xml, "NextVersionIdMarker")];
+  return { versions, next: key ? { "key-marker": key, ...(id ? { "version-id-marker": id } : {}) } : null };
 }
 
 /**
- * Makes an earlier version the latest, without its data being sent.
+ * A page of the versions of one object.
+ * @param {string} bucket
+ * @param {string} key
+ * @param {Query} [from]
+ */
+async function versionsOf(bucket, key, from) {
+  const { versions, next } = await listVersions(bucket, { prefix: key, "max-keys": "50", ...from });
+  return {
+    versions: versions.filter((version) => version.key === key),
+    next: next?.["key-marker"] === key ? next : null,
+  };
+}
+
+/**
+ * Makes a copy of a version the current one. No data is transferred.
  * @param {string} bucket
  * @param {Version} version
  */
-async function bringBack(bucket, version) {
-  const source = `/${encodeURIComponent(bucket)}/${version.key.split("/").map(encodeURIComponent).join("/")}?versionId=${version.id}`;
-  await s3("PUT", place(bucket, version.key), undefined, { "x-amz-copy-source": source });
-  say(`${version.key} is what it was.`);
+async function restore(bucket, { key, id }) {
+  const source = `/${[bucket, ...key.split("/")].map(encodeURIComponent).join("/")}?versionId=${id}`;
+  const xml = await xmlOf(await s3("PUT", place(bucket, key), undefined, { "x-amz-copy-source": source }));
+  if (xml.querySelector("Error")) throw new Error(textOf(xml, "Message"));
+  say(`Restored ${key}.`);
 }
 
 /**
- * The versions of one object.
+ * Removes an object's delete marker. Where that is denied, as in a protected bucket, it restores the last version.
  * @param {string} bucket
- * @param {string} key
- * @param {() => unknown} changed
+ * @param {Version} marker
  */
-export async function versionList(bucket, key, changed) {
-  const { versions } = await listVersions(bucket, { prefix: key, "max-keys": "1000" });
-  const own = versions.filter((version) => version.key === key);
-  if (own.length < 2 && !own.some((version) => version.isMarker)) return null;
-  const rows = own.map((version) => {
-    const drop = () => ask({ title: "Delete this version for good?", text: "It can't be brought back.", action: "Delete it", kind: "danger" }, async () => {
-      await remove(bucket, [{ key, version: version.id }]);
+async function undelete(bucket, marker) {
+  const { versions } = await versionsOf(bucket, marker.key);
+  const last = versions.find((version) => !version.isMarker);
+  if (!last) throw new Error(`No earlier version of ${marker.key} was found.`);
+  if (versions[0]?.id !== marker.id) throw new Error(`${marker.key} has changed since it was listed.`);
+  if (versions[1] !== last) return restore(bucket, last);
+  try {
+    await remove(bucket, [{ key: marker.key, version: marker.id }]);
+    say(`Restored ${marker.key}.`);
+  } catch (error) {
+    if (!(error instanceof Refused && error.code === "AccessDenied")) throw error;
+    await restore(bucket, last);
+  }
+}
+
+/**
+ * @param {{bucket: string, key: string, version: string}} shown
+ * @param {(version: string) => void} select previews a version; an empty ID stands for the current one
+ * @param {() => Promise<unknown>} changed
+ * @returns {Promise<HTMLElement | null>} `null` if the object has no versions
+ */
+export async function versionHistory({ bucket, key, version: selected }, select, changed) {
+  let page = await versionsOf(bucket, key);
+  if (page.versions.every(({ id, isMarker }) => id === "null" && !isMarker)) return null;
+  /** @param {Version} version */
+  const item = (version) => {
+    const { id, isLatest, isMarker, modified } = version;
+    const time = new Date(modified).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+    const question = isMarker
+      ? {
+          title: "Remove this delete marker?",
+          text: isLatest && "The previous version becomes current.",
+          action: "Remove marker",
+        }
+      : {
+          title: "Delete this version permanently?",
+          text: `The version of ${time} cannot be restored afterwards.`,
+          action: "Delete version",
+        };
+    const drop = () =>
+      ask({ ...question, kind: "danger" }, async () => {
+        await remove(bucket, [{ key, version: id }]);
+        await changed();
+      });
+    const isShown = selected ? id === selected : isLatest;
+    const download = {
+      class: "button quiet square",
+      href: downloadUrl(bucket, key, id),
+      "aria-label": `Download the version of ${time}`,
+      title: "Download",
+    };
+    return h(
+      "li",
+      { "aria-current": isShown && "true" },
+      h(
+        "div",
+        { class: "grow" },
+        isMarker
+          ? h("span", {}, time)
+          : button(time, () => select(isLatest ? "" : id), "link", { title: `Version ${id}` }),
+        h("small", {}, isMarker ? "Delete marker" : size(version.size), " ", isLatest && badge("current", "info")),
+      ),
+      !isLatest && !isMarker && button("Restore", () => restore(bucket, version).then(changed), "small"),
+      !isMarker && h("a", download, icon("download")),
+      iconButton("trash", `Delete the version of ${time}`, drop),
+    );
+  };
+  const list = h("ol", { class: "plain versions" }, page.versions.map(item));
+  const more = button(
+    "Show older versions",
+    async () => {
+      page = await versionsOf(bucket, key, page.next ?? {});
+      list.append(...page.versions.map(item));
+      more.hidden = !page.next;
+    },
+    "small",
+    { hidden: !page.next },
+  );
+  return h("section", { class: "stack", "aria-label": "Versions" }, h("h3", {}, "Versions"), list, more);
+}
+
+/**
+ * Shows the objects of a folder whose current version is a delete marker.
+ * @param {string} bucket
+ * @param {string} folder
+ * @param {() => Promise<unknown>} changed
+ */
+export async function showDeleted(bucket, folder, changed) {
+  /** @type {Version[]} */
+  let markers = [];
+  /** @type {Query | null} */
+  let next = {};
+  let searched = 0;
+  const content = h("div", { class: "stack" });
+  const search = async () => {
+    for (let request = 0; next && request < SEARCH_REQUESTS; request += 1) {
+      // Without a delimiter, this also finds the objects of folders that were deleted whole.
+      const page = await listVersions(bucket, { prefix: folder, ...next });
+      markers.push(...page.versions.filter((version) => version.isMarker && version.isLatest));
+      searched += page.versions.length;
+      next = page.next;
+    }
+    draw();
+  };
+  /** @param {Version} marker */
+  const row = (marker) => {
+    const act = async () => {
+      await undelete(bucket, marker);
+      markers = markers.filter((other) => other !== marker);
+      draw();
       await changed();
-    });
-    const back = async () => {
-      await bringBack(bucket, version);
-      await changed();
+    };
+    const history = {
+      href: linkTo(bucket, folder, { object: marker.key }),
+      onclick: () => content.closest("dialog")?.close(),
     };
     return [
-      [moment(version.modified), version.isLatest ? " (now)" : ""],
-      version.isMarker ? "deleted" : size(version.size),
-      h("div", { class: "row" },
-        version.isMarker ? null : h("a", { class: "button quiet", href: place(bucket, key, { versionId: version.id, "response-content-disposition": "attachment" }) }, "Download"),
-        version.isLatest || version.isMarker ? null : button("Bring back", back, "quiet"),
-        button("Delete", drop, "quiet")),
+      h("a", history, marker.key.slice(folder.length) || marker.key),
+      moment(marker.modified),
+      button("Restore", act, "small", { "aria-label": `Restore ${marker.key}` }),
     ];
-  });
-  return h("section", {}, h("h3", {}, "Versions"), table("Versions", ["When", "What", ""], rows));
-}
-
-/**
- * Objects that were deleted, and can be had back.
- * @param {string} bucket
- * @param {string} prefix
- * @param {() => unknown} changed
- */
-export async function deletedList(bucket, prefix, changed) {
-  /** @type {Version[]} */
-  const gone = [];
-  /** @type {Record<string, string>} */
-  let from = {};
-  do {
-    const page = await listVersions(bucket, { prefix, delimiter: "/", ...from });
-    gone.push(...page.versions.filter((version) => version.isMarker && version.isLatest));
-    from = page.nextKey ? { "key-marker": page.nextKey, "version-id-marker": page.nextVersion } : {};
-  } while (from["key-marker"] && gone.length < 500);
-  const rows = gone.map((version) => {
-    const back = async () => {
-      await remove(bucket, [{ key: version.key, version: version.id }]);
-      say(`${version.key} is back.`);
-      await changed();
-    };
-    return [version.key.slice(prefix.length), moment(version.modified), button("Bring back", back, "quiet", { "aria-label": `Bring back ${version.key}` })];
-  });
-  return rows.length ? table("Deleted objects", ["Name", "Deleted", ""], rows) : h("p", {}, "Nothing was deleted here, or nothing is kept of it.");
+  };
+  const draw = () => {
+    const rows = pager.slice(markers, count(markers.length, "deleted object")).map(row);
+    const none = empty(
+      "trash",
+      "No deleted objects",
+      "Only a versioned bucket keeps them, until a lifecycle rule expires them.",
+    );
+    replace(
+      content,
+      rows.length ? table("Deleted objects", ["Name", "Deleted", ""], rows) : !next && none,
+      pager.element,
+      next &&
+        h(
+          "div",
+          { class: "row" },
+          h("span", { class: "soft grow" }, `Searched the first ${count(searched, "version")}.`),
+          button("Search further", search),
+        ),
+    );
+  };
+  const pager = new Pager(draw);
+  await search();
+  show("Deleted objects", content);
 }

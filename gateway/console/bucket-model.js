@@ -1,0 +1,87 @@
+// A bucket whose settings are being edited. All changes pass the same checks here, whichever form they come from.
+
+import { act, read } from "./api.js";
+import { count } from "./format.js";
+import { isSameDocument, retentionDays } from "./rules.js";
+import { ask, say } from "./ui.js";
+
+/**
+ * The settings that have forms, in their stored form.
+ * @typedef {object} Settings
+ * @property {import("./policy.js").PolicySetting} [policy]
+ * @property {{Status?: string}} [versioning]
+ * @property {{Rule: import("./rules.js").LifecycleRule[]}} [lifecycle]
+ * @property {{CORSRule: import("./rules.js").CorsRule[]}} [cors]
+ * @property {Record<string, boolean>} [publicAccessBlock]
+ * @property {{RedirectAllRequestsTo?: {HostName: string}}} [website]
+ * @property {{Snapshot?: {Name: string, At: string}[], Schedule?: {EveryHours: number, Keep: number}}} [snapshots]
+ */
+
+export class Bucket {
+  #redraw;
+
+  /**
+   * @param {Api.BucketInfo} info with `access`
+   * @param {string} name the alias in the address, or the ID
+   * @param {import("./app.js").Session} session
+   * @param {() => Promise<void>} redraw
+   */
+  constructor(info, name, session, redraw) {
+    this.info = info;
+    this.name = name;
+    this.session = session;
+    this.#redraw = redraw;
+  }
+
+  get settings() {
+    return /** @type {Settings & Record<string, unknown>} */ (this.info.settings ?? {});
+  }
+
+  get isProtected() {
+    return this.info.access?.protection === "enabled";
+  }
+
+  async reload() {
+    this.info = await read("GetBucketInfo", { id: this.info.id, access: "true" });
+    await this.#redraw();
+  }
+
+  /** @param {Api.UpdateBucket} change */
+  async update(change) {
+    const wasProtected = this.isProtected;
+    await act("UpdateBucket", change, { id: this.info.id });
+    await this.reload();
+    if (wasProtected && !this.isProtected)
+      say("Saved. The bucket is no longer protected: its keys can destroy data.", "bad");
+    else say("Saved.");
+  }
+
+  /**
+   * Replaces a setting, unless it has changed since it was loaded.
+   * @param {string} name
+   * @param {unknown} document `null` deletes it
+   */
+  async put(name, document) {
+    if (name === "lifecycle") await this.#confirmRetention(retentionDays(document));
+    const current = await read("GetBucketInfo", { id: this.info.id });
+    if (!isSameDocument(current.settings?.[name], this.settings[name])) {
+      throw new Error("Not saved, because this setting was changed elsewhere. Reload the page to see that change.");
+    }
+    await this.update({ settings: { [name]: document } });
+  }
+
+  /** @param {number} days */
+  async #confirmRetention(days) {
+    if (!this.isProtected || days >= retentionDays(this.settings.lifecycle)) return;
+    const question = {
+      title: "Shorten the retention of a protected bucket?",
+      text: `Noncurrent versions older than ${count(days, "day")} will be deleted permanently.`,
+      action: "Shorten retention",
+      kind: "danger",
+    };
+    await new Promise((resolve, reject) => {
+      const dialog = ask(question, resolve);
+      dialog.addEventListener("close", () => reject(new Error("Not saved: the shorter retention was not confirmed.")));
+    });
+  }
+}
