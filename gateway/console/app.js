@@ -2,6 +2,7 @@
 
 import { ask } from "./api.js";
 import { h, replace } from "./dom.js";
+import { banner, watchHealth } from "./health.js";
 import { icon, logo } from "./icons.js";
 import { ROUTES } from "./routes.js";
 import { showSignIn } from "./sign-in.js";
@@ -17,6 +18,8 @@ import { uploads } from "./upload.js";
  * @property {string | null} accessKeyId if the user signed in with one
  * @property {boolean} mayBrowse
  * @property {{url: string, region: string}} s3
+ * @property {{url: string} | null} k2v
+ * @property {{scheme: string, rootDomain: string | null, port: string} | null} website
  * @property {string} version
  */
 
@@ -35,6 +38,8 @@ const nav = h("nav", { "aria-label": "Pages" });
 let session;
 /** @type {void | (() => void)} */
 let stopPage;
+/** @type {undefined | (() => void)} */
+let stopHealth;
 /** Counts navigations, so that a slow page does not replace a later one. */
 let navigation = 0;
 
@@ -79,7 +84,9 @@ function showShell(user) {
     nav,
     account,
   );
-  replace(app, h("div", { class: "shell" }, sidebar, h("div", {}, main)));
+  replace(app, h("div", { class: "shell" }, sidebar, h("div", {}, banner, main)));
+  stopHealth?.();
+  stopHealth = user.accessKeyId === null ? watchHealth() : undefined;
 }
 
 /** Shows the page that the address names. */
@@ -117,6 +124,7 @@ async function route() {
 /** @param {Session} user */
 function signIn(user) {
   leavePage();
+  stopHealth?.();
   localStorage.removeItem(SIGNED_IN_HINT);
   showSignIn(app, user, start);
 }

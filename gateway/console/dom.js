@@ -58,3 +58,21 @@ export function replace(element, ...children) {
   element.replaceChildren();
   fill(element, {}, children);
 }
+
+/**
+ * Replaces the children of an element that is redrawn periodically. It does nothing if they look the same, and
+ * otherwise keeps the keyboard focus and the open `details`, by their positions.
+ * @param {HTMLElement} element
+ * @param {...(Child | Child[])} children
+ */
+export function update(element, ...children) {
+  const next = fill(/** @type {HTMLElement} */ (element.cloneNode()), {}, children);
+  const before = element.querySelectorAll("details");
+  next.querySelectorAll("details").forEach((details, i) => (details.open = before[i]?.open ?? details.open));
+  if (next.isEqualNode(element)) return;
+  const focusable = () =>
+    /** @type {HTMLElement[]} */ ([...element.querySelectorAll("a, button, summary, [tabindex]")]);
+  const focused = focusable().findIndex((candidate) => candidate === document.activeElement);
+  element.replaceChildren(...next.childNodes);
+  focusable()[focused]?.focus({ preventScroll: true });
+}

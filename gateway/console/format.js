@@ -1,6 +1,6 @@
-// Figures as people read them.
+// Formats and parses sizes, counts and times.
 
-const UNITS = ["bytes", "kB", "MB", "GB", "TB", "PB", "EB"];
+const UNITS = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
 /** @param {number} bytes */
 export function size(bytes) {
@@ -17,7 +17,7 @@ export function size(bytes) {
 /**
  * Reads `1.5 TB`, `500GiB` or a plain number of bytes.
  * @param {string} text
- * @returns {number | null} `null`: it is none
+ * @returns {number | null} `null` if the text is not a size
  */
 export function readSize(text) {
   const found = /^\s*([0-9]+(?:[.,][0-9]+)?)\s*([kmgtpe]?)(i?)b?\s*$/i.exec(text);
@@ -45,7 +45,7 @@ export function duration(seconds) {
 }
 
 /**
- * A moment, for people as long ago, and in full for who points at it.
+ * A time relative to now, with the full date as its tooltip.
  * @param {string | undefined | null} text
  */
 export function moment(text) {
@@ -60,4 +60,17 @@ export function moment(text) {
   else if (seconds < 7 * 86400) element.textContent = `${duration(seconds)} ago`;
   else element.textContent = date.toLocaleDateString();
   return element;
+}
+
+/**
+ * A number with fewer decimals the larger it is.
+ * @param {number} value
+ */
+export function rounded(value) {
+  return value.toLocaleString("en", { maximumFractionDigits: value < 1 ? 2 : value < 10 ? 1 : 0 });
+}
+
+/** @param {number} milliseconds */
+export function latency(milliseconds) {
+  return milliseconds < 1000 ? `${rounded(milliseconds)} ms` : `${rounded(milliseconds / 1000)} s`;
 }

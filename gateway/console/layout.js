@@ -1,117 +1,266 @@
-// Which machine keeps how much, at which site: changes are shown with what they will do before they are done.
+// The page "Layout": each node's zone and capacity. A change is staged and previewed before it is applied.
 
 import { act, read } from "./api.js";
-import { ask, button, h, input, say, table } from "./dom.js";
+import { h, replace, update } from "./dom.js";
 import { count, readSize, size } from "./format.js";
-import { namesOf, progress, warningList } from "./cluster.js";
+import { namesOf } from "./nodes.js";
+import { warningList } from "./overview/summary.js";
+import { layoutProgress } from "./progress.js";
+import {
+  ask,
+  badge,
+  button,
+  card,
+  facts,
+  form,
+  input,
+  manualLink,
+  notice,
+  pageHeader,
+  poll,
+  say,
+  table,
+} from "./ui.js";
+
+const FACTORS = ["1", "2", "3", "5"];
 
 /**
- * @param {any} before the layout in force
- * @param {any} preview
+ * What a staged layout changes, compared with the current one.
+ * @param {Api.ClusterLayout} current
+ * @param {Api.LayoutStatistics} statistics
  * @param {(id: string) => string} name
  */
-function comparison(before, preview, name) {
-  const { statistics } = preview;
-  const old = new Map(before.roles.map((/** @type {any} */ role) => [role.id, role]));
-  /** @type {any[]} */
-  const zones = statistics.zones;
-  const rows = zones.flatMap((zone) => zone.nodes.map((/** @type {any} */ node) => {
-    const was = old.get(node.id);
-    old.delete(node.id);
-    const moves = node.newPartitions * statistics.partitionSize;
-    return [name(node.id), zone.name, was ? size(was.usableCapacity ?? 0) : "–", size(node.usableCapacity), before.version > 0 && node.newPartitions ? `up to ${size(moves)}` : "nothing"];
-  }));
-  rows.push(...[...old.values()].map((role) => [name(role.id), role.zone, size(role.usableCapacity ?? 0), "leaves", "nothing"]));
-  const room = (before.partitionSize ?? 0) * 2 ** (before.parameters.partitionBits ?? 8);
-  return h(
-    "section",
-    { class: "card" },
-    h("h2", {}, "What it will do"),
-    h("p", {}, h("strong", {}, size(statistics.effectiveCapacity)), " of your data will fit in", before.version > 0 ? `; now it is ${size(room)}` : "",
-      `. Everything is kept ${statistics.replicationFactor} times, at ${count(statistics.effectiveZoneRedundancy, "site")}.`),
-    statistics.lowUsableCapacity ? h("p", { class: "warn" }, "Much of the room can't be used this way: sites of about the same size use more of it.") : null,
-    warningList(preview.newLayout.warnings ?? []),
-    table("Nodes before and after", ["Node", "Site", ">Used of it now", ">Then", ">Fetches"], rows),
-    h("details", {}, h("summary", {}, "How it was computed"), h("pre", { tabindex: "0" }, preview.message.join("\n"))),
+function comparison(current, statistics, name) {
+  const before = new Map(current.roles.map((role) => [role.id, role]));
+  const rows = statistics.zones.flatMap((zone) =>
+    zone.nodes.map((node) => {
+      const role = before.get(node.id);
+      before.delete(node.id);
+      const fetched = current.version > 0 ? node.newPartitions * statistics.partitionSize : 0;
+      return [
+        name(node.id),
+        zone.name,
+        role ? size(role.usableCapacity ?? 0) : "New",
+        size(node.usableCapacity),
+        fetched ? `up to ${size(fetched)}` : "–",
+      ];
+    }),
   );
+  const removed = [...before.values()].map((role) => [
+    name(role.id),
+    role.zone,
+    size(role.usableCapacity ?? 0),
+    "Removed",
+    "–",
+  ]);
+  const usableNow = current.partitionSize * 2 ** (current.parameters.partitionBits ?? 8);
+  const { replicationFactor, effectiveZoneRedundancy, effectiveCapacity } = statistics;
+  return [
+    facts([
+      ["Usable space", [h("strong", {}, size(effectiveCapacity)), current.version > 0 && ` (now ${size(usableNow)})`]],
+      replicationFactor
+        ? [
+            "Redundancy",
+            `${count(replicationFactor, "copy", "copies")} in at least ${count(effectiveZoneRedundancy, "zone")}`,
+          ]
+        : null,
+    ]),
+    statistics.lowUsableCapacity &&
+      notice("warn", "Much of the capacity cannot be used. Zones of similar size use more of it."),
+    table(
+      "Nodes before and after",
+      ["Node", "Zone", ">Usable now", ">Usable after", ">Data to fetch"],
+      [...rows, ...removed],
+    ),
+  ];
+}
+
+/**
+ * The controls for one node's role.
+ * @param {string} id
+ * @param {string} name
+ * @param {Api.ClusterLayout} layout
+ */
+function roleEditor(id, name, layout) {
+  const applied = layout.roles.find((role) => role.id === id);
+  const staged = layout.stagedRoleChanges.find((change) => change.id === id);
+  const role = staged && !staged.remove ? staged : applied;
+  const shownCapacity = role?.capacity ? size(role.capacity) : "";
+  const stores = h("input", {
+    type: "checkbox",
+    checked: Boolean(role) && !staged?.remove,
+    "aria-label": `${name} stores data`,
+  });
+  const zone = h("input", { value: role?.zone, size: 12, list: "zones", "aria-label": `Zone of ${name}` });
+  const capacity = h("input", {
+    value: shownCapacity,
+    size: 8,
+    placeholder: "2 TB",
+    "aria-label": `Capacity of ${name}`,
+  });
+  const tags = h("input", { value: role?.tags?.join(" "), size: 14, "aria-label": `Tags of ${name}` });
+  const enable = () => [zone, capacity, tags].forEach((control) => (control.disabled = !stores.checked));
+  stores.addEventListener("change", enable);
+  enable();
+  return {
+    cells: [
+      h("span", { class: "row" }, h("strong", {}, name), staged && badge("Staged", "info")),
+      stores,
+      zone,
+      capacity,
+      tags,
+    ],
+    /** @returns {Api.RoleChange[]} */
+    changes() {
+      if (!stores.checked) return role ? [{ id, remove: true }] : [];
+      // The capacity is shown rounded, which must not count as a change.
+      const bytes = capacity.value === shownCapacity ? role?.capacity : readSize(capacity.value);
+      if (!zone.value.trim() || !bytes) throw new Error(`${name} needs a zone and a capacity, such as 2 TB.`);
+      return [{ id, zone: zone.value.trim(), capacity: bytes, tags: tags.value.split(/[\s,]+/).filter(Boolean) }];
+    },
+  };
+}
+
+/** @param {Api.ClusterLayout} layout */
+function parameterFields({ parameters, stagedParameters }) {
+  const zones = stagedParameters?.zoneRedundancy ?? parameters.zoneRedundancy ?? "maximum";
+  const copies = stagedParameters?.replicationFactor ?? parameters.replicationFactor ?? 3;
+  /** @type {[string, string][]} */
+  const minimums = ["1", "2", "3", "4", "5"].map((n) => [n, `At least ${n}`]);
+  return h(
+    "div",
+    { class: "columns" },
+    input({
+      name: "copies",
+      label: "Replication factor",
+      hint: "The number of copies of all data.",
+      value: String(copies),
+      options: FACTORS.map((n) => [n, n]),
+    }),
+    input({
+      name: "zones",
+      label: "Zone redundancy",
+      hint: "The number of zones that the copies are spread over.",
+      value: zones === "maximum" ? zones : String(zones.atLeast),
+      options: [["maximum", "Maximum"], ...minimums],
+    }),
+  );
+}
+
+async function revert() {
+  await act("RevertClusterLayout", undefined);
+  say("Staged changes reverted.");
+  location.hash = "#/cluster";
+}
+
+/** @param {number} version */
+function confirmApply(version) {
+  const text = "Data starts moving at once. Reads and writes continue.";
+  ask({ title: `Apply layout version ${version}?`, text, action: "Apply" }, async () => {
+    await act("ApplyClusterLayout", { version });
+    say(`Layout version ${version} applied.`);
+    location.hash = "#/cluster";
+  });
 }
 
 /** @type {import("./app.js").Page} */
 export async function showLayout(place) {
-  const [status, layout, history] = await Promise.all([read("GetClusterStatus"), read("GetClusterLayout"), read("GetClusterLayoutHistory")]);
-  /** @type {import("./cluster.js").Node[]} */
-  const nodes = status.nodes;
+  const [{ nodes }, layout, history] = await Promise.all([
+    read("GetClusterStatus"),
+    read("GetClusterLayout"),
+    read("GetClusterLayoutHistory"),
+  ]);
   const name = namesOf(nodes);
-  const staged = new Map(layout.stagedRoleChanges.map((/** @type {any} */ change) => [change.id, change]));
-  const applied = new Map(layout.roles.map((/** @type {any} */ role) => [role.id, role]));
-  const ids = [...new Set([...nodes.map((node) => node.id), ...applied.keys()])];
+  const order = (/** @type {string} */ id) => `${layout.roles.find((role) => role.id === id)?.zone ?? ""} ${name(id)}`;
+  const ids = [...new Set([...nodes, ...layout.roles, ...layout.stagedRoleChanges].map(({ id }) => id))];
+  const editors = ids.sort((a, b) => order(a).localeCompare(order(b))).map((id) => roleEditor(id, name(id), layout));
   const result = h("div", { "aria-live": "polite" });
 
-  const rows = ids.map((id) => {
-    const role = staged.get(id) ?? applied.get(id) ?? {};
-    const isIn = (applied.has(id) || staged.has(id)) && !role.remove;
-    const cell = (/** @type {string} */ key, /** @type {string} */ label, /** @type {string} */ value, /** @type {Record<string, any>} */ more = {}) =>
-      h("input", { name: key, value, "aria-label": `${label} of ${name(id)}`, ...more });
-    const has = h("input", { type: "checkbox", name: "has", checked: isIn, "aria-label": `${name(id)} keeps data` });
-    const fields = {
-      zone: cell("zone", "Site", role.zone ?? "", { placeholder: "home" }),
-      capacity: cell("capacity", "Room", role.capacity ? size(role.capacity) : "", { placeholder: "1 TB", size: 8 }),
-      tags: cell("tags", "Tags", (role.tags ?? []).join(" "), { size: 10 }),
-    };
-    return { id, has, fields };
-  });
-  const redundancy = layout.stagedParameters?.zoneRedundancy ?? layout.parameters.zoneRedundancy;
-  const copies = layout.stagedParameters?.replicationFactor ?? layout.parameters.replicationFactor;
-  const parameters = h(
-    "form",
-    { class: "row" },
-    input({ name: "copies", label: "Copies of everything", value: String(copies), options: ["1", "2", "3", "5"].map((n) => [n, n]) }),
-    input({ name: "sites", label: "At how many sites", value: typeof redundancy === "object" ? String(redundancy.atLeast) : "maximum", options: [["maximum", "as many as possible"], ...["1", "2", "3", "5"].map((n) => /** @type {[string, string]} */ ([n, `at least ${n}`]))] }),
-  );
-
-  const preview = async () => {
-    const changes = [];
-    for (const { id, has, fields } of rows) {
-      const known = applied.get(id);
-      if (!has.checked) {
-        if (known || staged.has(id)) changes.push({ id, remove: true });
-        continue;
-      }
-      const capacity = readSize(fields.capacity.value);
-      const zone = fields.zone.value.trim();
-      if (!zone || !capacity) throw new Error(`${name(id)} needs a site and its room, such as 2 TB.`);
-      const tags = fields.tags.value.split(/[\s,]+/).filter(Boolean);
-      // What was shown rounded is not a change.
-      const same = known && size(known.capacity) === fields.capacity.value ? known.capacity : capacity;
-      changes.push({ id, zone, capacity: same, tags });
-    }
-    const { copies: wanted, sites } = Object.fromEntries(new FormData(parameters));
-    const zoneRedundancy = sites === "maximum" ? "maximum" : { atLeast: Number(sites) };
-    await act("UpdateClusterLayout", { roles: changes, parameters: { replicationFactor: Number(wanted), zoneRedundancy } });
-    const shown = await act("PreviewClusterLayoutChanges", {});
-    if (shown.error) throw new Error(shown.error);
-    const version = shown.newLayout.version;
-    const apply = () => ask({ title: "Apply this layout?", text: "Data begins to move at once. Everything stays readable and writable.", action: "Apply" }, async () => {
-      await act("ApplyClusterLayout", { version });
-      say(`Layout version ${version} is applied.`);
-      location.hash = "#/cluster";
+  /** @param {Record<string, string>} values */
+  const preview = async ({ copies, zones }) => {
+    replace(result);
+    await act("UpdateClusterLayout", {
+      roles: editors.flatMap((editor) => editor.changes()),
+      parameters: {
+        replicationFactor: Number(copies),
+        zoneRedundancy: zones === "maximum" ? zones : { atLeast: Number(zones) },
+      },
     });
-    result.replaceChildren(comparison(layout, shown, name), h("div", { class: "row" }, button("Apply", apply, "main"), button("Take the changes back", revert, "quiet")));
-    result.scrollIntoView({ behavior: "smooth" });
+    const shown = await act("PreviewClusterLayoutChanges", undefined);
+    if ("error" in shown) throw new Error(shown.error);
+    const { version, warnings = [] } = shown.newLayout;
+    replace(
+      result,
+      card(
+        `Preview of version ${version}`,
+        { text: "These changes are staged. Nothing moves until you apply them." },
+        warningList(warnings),
+        shown.statistics && comparison(layout, shown.statistics, name),
+        h(
+          "details",
+          {},
+          h("summary", {}, "How it was computed"),
+          h("pre", { tabindex: "0" }, shown.message.join("\n")),
+        ),
+        h(
+          "div",
+          { class: "row" },
+          button("Apply", () => confirmApply(version), "main"),
+          button("Revert", revert),
+        ),
+      ),
+    );
+    result.scrollIntoView({ block: "nearest" });
   };
-  const revert = async () => {
-    await act("RevertClusterLayout", {});
-    say("The layout stays as it is.");
-    location.hash = "#/cluster";
-  };
-  place.append(
-    h("h1", {}, "Layout"),
-    h("p", {}, "Each machine that keeps data has a site and gives some of its disks. Copies of everything lie at different sites."),
-    ...[progress(history)].filter((card) => card !== null),
-    staged.size ? h("p", { class: "warn" }, "Some changes are prepared, but not applied.") : "",
-    table("Nodes", ["Node", "Keeps data", "Site", "Room", "Tags"], rows.map(({ id, has, fields }) => [name(id), has, fields.zone, fields.capacity, fields.tags])),
-    parameters,
-    h("div", { class: "row" }, button("Show what it will do", preview, "main"), staged.size ? button("Take the changes back", revert, "quiet") : null),
+  const editor = form(
+    { action: "Preview changes", label: "Layout" },
+    [
+      card(
+        "Roles",
+        { text: "Capacity is the disk space that a node contributes." },
+        table(
+          "Roles",
+          ["Node", "Stores data", "Zone", "Capacity", "Tags"],
+          editors.map(({ cells }) => cells),
+        ),
+      ),
+      card("Redundancy", {}, parameterFields(layout)),
+    ],
+    preview,
+  );
+  editor.classList.add("layout-editor");
+  // A preview no longer describes a form that was edited after it.
+  editor.addEventListener("input", () => replace(result));
+
+  const progress = h("div", {}, layoutProgress(history));
+  const isStaged = layout.stagedRoleChanges.length > 0 || Boolean(layout.stagedParameters);
+  const zones = [...new Set(layout.roles.map((role) => role.zone))];
+  replace(
+    place,
+    pageHeader("Layout", {
+      badges: layout.version > 0 && badge(`Version ${layout.version}`),
+      text: "The layout decides which nodes hold the copies of the data.",
+      actions: manualLink("layout"),
+    }),
+    progress,
+    isStaged &&
+      notice(
+        "info",
+        h(
+          "div",
+          { class: "row" },
+          h("span", { class: "grow" }, "Changes are staged but not applied."),
+          button("Revert", revert, "small"),
+        ),
+      ),
+    warningList(layout.warnings ?? []),
+    editor,
+    h(
+      "datalist",
+      { id: "zones" },
+      zones.map((value) => h("option", { value })),
+    ),
     result,
   );
+  return poll(5000, async () => update(progress, layoutProgress(await read("GetClusterLayoutHistory"))));
 }

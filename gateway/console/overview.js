@@ -1,170 +1,104 @@
-// How the cluster is, in a sentence; what to do; and how much is going on.
+// The front page: the verdict, a picture of the cluster, its space and traffic, and work in progress.
 
-import { ask, read } from "./api.js";
-import { h, meter, svg } from "./dom.js";
-import { count, duration, moment, size } from "./format.js";
-import { namesOf, warningList, withCode } from "./cluster.js";
+import { read } from "./api.js";
+import { h, update } from "./dom.js";
 import { eventText } from "./events.js";
-
-const INTERVAL = 2000;
-const SAMPLES = 60;
-
-/** @typedef {import("./cluster.js").Node} Node */
+import { moment } from "./format.js";
+import { readHealth } from "./health.js";
+import { icon } from "./icons.js";
+import { zonesOf } from "./nodes.js";
+import { clusterMap } from "./overview/map.js";
+import { figures, problemList, verdict, warningList } from "./overview/summary.js";
+import { trafficCard } from "./overview/traffic.js";
+import { layoutProgress, repairProgress } from "./progress.js";
+import { card, failure, poll } from "./ui.js";
 
 /**
- * The answer of GetClusterHealth. The gateway computes every figure; this page only shows them.
- * @typedef {object} Health
- * @property {"healthy" | "degraded" | "unavailable"} status
- * @property {string} summary
- * @property {number} storageNodes
- * @property {number} storageNodesUp
- * @property {string[]} [problems]
- * @property {string[]} [advice]
- * @property {string[]} [warnings]
- * @property {{replicationFactor: number, copies: number, zones: number, zonesUp: number, zoneFailuresTolerated: number}} [redundancy]
- * @property {{freeBytes: number, totalBytes: number, limitedBy: string, estimated: boolean}} [capacity]
- * @property {{buckets: number, objects: number, bytes: number}} [stored]
- * @property {{id: string, state: string}[]} [nodes]
+ * Turns a failure into a value. Parts of the page may fail, in an outage or for a token with a narrow scope, and the
+ * verdict must still be shown.
+ * @template T
+ * @param {Promise<T>} request
+ * @returns {Promise<T | Error>}
  */
+const settled = (request) => request.catch((error) => error);
 
-const VERDICTS = { healthy: ["good", "Healthy"], degraded: ["warn", "Degraded"], unavailable: ["bad", "Unavailable"] };
+/** @param {Error} error */
+const unavailable = (error) => h("p", { class: "soft" }, `Not available: ${error.message}`);
 
-/** @param {Health} health */
-function healthCard(health) {
-  const { redundancy, problems = [], advice = [], warnings = [] } = health;
-  const [kind, title] = redundancy ? VERDICTS[health.status] : ["warn", "Not set up"];
-  const todo = problems.map((problem, i) => h("li", {}, h("strong", {}, problem), " ", withCode(advice[i] ?? "")));
-  const figures = redundancy && [
-    `Copies: ${redundancy.copies} of ${redundancy.replicationFactor} serving`,
-    `Zones: ${redundancy.zonesUp} of ${redundancy.zones} up, ${redundancy.zoneFailuresTolerated} more can fail`,
-    `Storage nodes: ${health.storageNodesUp} of ${health.storageNodes} up`,
-  ];
-  return h(
-    "section",
-    { class: `card health ${kind}` },
-    h("h2", { class: kind === "good" ? undefined : kind }, title),
-    h("p", {}, health.summary),
-    figures ? h("p", { class: "soft" }, figures.join(" · ")) : h("p", {}, h("a", { href: "#/layout" }, "Create the layout")),
-    todo.length ? h("div", {}, h("h3", {}, "What to do now"), h("ul", {}, todo)) : null,
-    warningList(warnings),
+/**
+ * @param {Api.ClusterHealth} health
+ * @param {Api.ClusterStatus | Error} status
+ * @param {Api.ClusterTopology | Error} topology
+ */
+function zonesCard(health, status, topology) {
+  if (status instanceof Error) return card("Zones", {}, unavailable(status));
+  const { gateways, links } = topology instanceof Error ? { gateways: [], links: [] } : topology;
+  const text = topology instanceof Error && `Gateways and links are not available: ${topology.message}`;
+  const key = h(
+    "small",
+    { class: "key" },
+    h("span", {}, icon("node"), " Node"),
+    h("span", {}, icon("disk"), " Disk"),
+    h("span", {}, icon("gateway"), " Gateway"),
+    links.length > 0 && h("span", {}, icon("clock"), " Round trip"),
   );
+  return card("Zones", { text, actions: key }, clusterMap(zonesOf(status.nodes, health, gateways), links));
 }
 
-/** @param {Health} health */
-function spaceCard({ capacity, stored }) {
-  const about = capacity?.estimated ? "About " : "";
-  return h(
-    "section",
-    { class: "card" },
-    h("h2", {}, "Storage"),
-    stored ? h("p", {}, h("strong", {}, size(stored.bytes)), ` stored: ${count(stored.objects, "object")} in ${count(stored.buckets, "bucket")}.`) : null,
-    capacity
-      ? [
-          meter(capacity.totalBytes - capacity.freeBytes, capacity.totalBytes, "Usable space in use"),
-          h("p", {}, about, h("strong", {}, size(capacity.freeBytes)), ` free of ${size(capacity.totalBytes)} usable.`),
-          h("p", { class: "soft" }, `Limited by ${capacity.limitedBy}, the node that fills up first.`),
-        ]
-      : h("p", {}, "No space is usable without a layout."),
+/** @param {Api.EventList | Error} list */
+function eventsCard(list) {
+  if (list instanceof Error) return card("Recent events", {}, unavailable(list));
+  const marks = {
+    problem: () => icon("warn", "warn"),
+    over: () => icon("good", "good"),
+    change: () => icon("edit", "soft"),
+    news: () => icon("info", "soft"),
+  };
+  const items = list.events.map((event) =>
+    h("li", {}, marks[event.kind](), h("span", { class: "grow" }, eventText(event)), h("small", {}, moment(event.at))),
   );
-}
-
-/**
- * @param {Node[]} nodes
- * @param {Health} health
- */
-function repairCard(nodes, { redundancy, nodes: states = [] }) {
-  const busy = nodes.filter((node) => (node.resyncQueueLen ?? 0) > 0);
-  const blocks = busy.reduce((sum, node) => sum + (node.resyncQueueLen ?? 0), 0);
-  const left = Math.max(0, ...busy.map((node) => node.resyncSecsLeft ?? 0));
-  const refilling = states.filter((node) => node.state === "refilling").map((node) => namesOf(nodes)(node.id));
-  const lines = [
-    redundancy && redundancy.copies < redundancy.replicationFactor && `Some data has only ${redundancy.copies} of its ${redundancy.replicationFactor} copies.`,
-    refilling.length > 0 && `Being refilled: ${refilling.join(", ")}.`,
-    blocks > 0 && `${count(blocks, "block")} to fetch on ${count(busy.length, "node")}${left ? `, about ${duration(left)} left` : ""}.`,
-  ].filter(Boolean);
-  return h("section", { class: "card" }, h("h2", {}, "Repair"), (lines.length ? lines : ["Nothing to repair."]).map((text) => h("p", {}, text)));
-}
-
-/** @typedef {{atMs: number, requests: number, failures: number, received: number, sent: number}} Traffic */
-
-/**
- * A line of the last figures.
- * @param {number[]} values
- * @param {string} label
- */
-function line(values, label) {
-  const top = Math.max(1, ...values);
-  const points = values.map((value, i) => `${(i * 100) / (SAMPLES - 1)},${29 - (value / top) * 27}`);
-  return svg("svg", { viewBox: "0 0 100 30", preserveAspectRatio: "none", role: "img", "aria-label": label }, svg("polyline", { points: points.join(" ") }));
-}
-
-/** @param {Traffic} first */
-function trafficCard(first) {
-  const place = h("div", { class: "figures" });
-  /** @type {{requests: number, received: number, sent: number}[]} */
-  const rates = [];
-  let last = first;
-  const draw = () => {
-    const now = rates[rates.length - 1] ?? { requests: 0, received: 0, sent: 0 };
-    /** @type {[string, string, number[]][]} */
-    const rows = [
-      ["Requests", `${now.requests.toFixed(now.requests < 10 ? 1 : 0)}/s`, rates.map((rate) => rate.requests)],
-      ["In", `${size(now.received)}/s`, rates.map((rate) => rate.received)],
-      ["Out", `${size(now.sent)}/s`, rates.map((rate) => rate.sent)],
-    ];
-    place.replaceChildren(...rows.map(([name, text, values]) => h("div", {}, h("span", { class: "soft" }, name), h("strong", {}, text), line(values, `${name}, the last two minutes`))));
-  };
-  const look = async () => {
-    if (document.hidden) return;
-    /** @type {Traffic} */
-    const now = await ask("traffic").catch(() => last);
-    const seconds = (now.atMs - last.atMs) / 1000;
-    if (seconds <= 0) return;
-    const rate = (/** @type {"requests" | "received" | "sent"} */ name) => Math.max(0, now[name] - last[name]) / seconds;
-    rates.push({ requests: rate("requests"), received: rate("received"), sent: rate("sent") });
-    if (rates.length > SAMPLES) rates.shift();
-    last = now;
-    draw();
-  };
-  draw();
-  const timer = setInterval(look, INTERVAL);
-  const card = h("section", { class: "card" }, h("h2", {}, "Traffic"), h("p", { class: "soft" }, "Through this gateway"), place);
-  return { card, stop: () => clearInterval(timer) };
+  return card(
+    "Recent events",
+    { actions: h("a", { href: "#/events" }, "All events") },
+    items.length
+      ? h("ul", { class: "plain recent" }, items)
+      : h("p", { class: "soft" }, "No events in the last 30 days."),
+  );
 }
 
 /** @type {import("./app.js").Page} */
 export async function showOverview(place) {
-  const [health, status, events, traffic] = await Promise.all([
-    read("GetClusterHealth"),
-    read("GetClusterStatus"),
-    read("ListEvents", { limit: "6" }).catch(() => ({ events: [] })),
-    ask("traffic"),
-  ]);
-  const { card, stop } = trafficCard(traffic);
-  const state = h("div", { class: "cards" });
-  /**
-   * @param {Health} newHealth
-   * @param {any} newStatus
-   */
-  const draw = (newHealth, newStatus) =>
-    state.replaceChildren(healthCard(newHealth), spaceCard(newHealth), repairCard(newStatus.nodes, newHealth), card);
-  draw(health, status);
-  /** @type {any[]} */
-  const latest = events.events;
-  place.append(
-    h("h1", {}, "Overview"),
-    state,
-    h("section", { class: "card" }, h("h2", {}, "Recent events"),
-      latest.length ? h("ul", { class: "events" }, latest.map((event) => h("li", { class: event.kind }, eventText(event), " ", h("span", { class: "soft" }, moment(event.at))))) : h("p", {}, "Nothing has happened yet."),
-      h("p", {}, h("a", { href: "#/events" }, "All events"))),
-  );
-  const timer = setInterval(async () => {
-    if (document.hidden) return;
-    const news = await Promise.all([read("GetClusterHealth"), read("GetClusterStatus")]).catch(() => null);
-    if (news) draw(...news);
-  }, 5 * INTERVAL);
-  return () => {
-    clearInterval(timer);
-    stop();
+  const state = h("div", { class: "stack" });
+  const events = h("div");
+  const traffic = trafficCard();
+  const drawState = async () => {
+    const [health, status, history, topology] = await Promise.all([
+      readHealth(),
+      settled(read("GetClusterStatus")),
+      settled(read("GetClusterLayoutHistory")),
+      settled(read("GetClusterTopology")),
+    ]);
+    update(
+      state,
+      verdict(health),
+      problemList(health),
+      warningList(health.warnings ?? []),
+      !(history instanceof Error) && layoutProgress(history),
+      h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
+      !(status instanceof Error) && repairProgress(status.nodes),
+    );
   };
+  // An old verdict must not pass for the current one.
+  const showUnknown = (/** @type {Error} */ error) => update(state, failure(error, drawState));
+  const drawHistory = () =>
+    Promise.all([
+      settled(read("GetClusterTraffic")).then(traffic.draw),
+      settled(read("ListEvents", { limit: "5" })).then((list) => update(events, eventsCard(list))),
+    ]);
+  // Events need a quorum, so they may be slow just when the verdict matters most.
+  drawHistory();
+  await drawState();
+  place.append(h("h1", { class: "unseen" }, "Overview"), state, traffic.element, events);
+  const stops = [poll(5000, () => drawState().catch(showUnknown)), poll(15_000, drawHistory)];
+  return () => stops.forEach((stop) => stop());
 }

@@ -3,8 +3,10 @@
 import { showBuckets } from "./buckets.js";
 import { showCluster } from "./cluster.js";
 import { showEvents } from "./events.js";
+import { showK2v } from "./k2v.js";
 import { showKeys } from "./keys.js";
 import { showLayout } from "./layout.js";
+import { showManual } from "./manual/page.js";
 import { showObjects } from "./objects.js";
 import { showOverview } from "./overview.js";
 import { showSettings } from "./settings.js";
@@ -28,10 +30,12 @@ export const ROUTES = {
   buckets: { title: "Buckets", show: showBuckets, icon: "bucket", group: "Data", forKeys: true },
   objects: { title: "Objects", show: showObjects, under: "buckets", forKeys: true, ownsQuery: true },
   settings: { title: "Bucket", show: showSettings, under: "buckets" },
+  k2v: { title: "K2V", show: showK2v, icon: "k2v", group: "Data", forKeys: true },
   keys: { title: "Keys", show: showKeys, icon: "key", group: "Access" },
   tokens: { title: "Tokens", show: showTokens, icon: "token", group: "Access" },
   cluster: { title: "Nodes", show: showCluster, icon: "node", group: "Cluster" },
   layout: { title: "Layout", show: showLayout, icon: "layout", group: "Cluster" },
   work: { title: "Workers", show: showWork, icon: "work", group: "Cluster" },
   events: { title: "Events", show: showEvents, icon: "events", group: "Cluster" },
+  manual: { title: "Manual", show: showManual, icon: "manual", group: "Help", forKeys: true },
 };

@@ -12,11 +12,17 @@ pub(super) const INDEX: &str = include_str!("../../console/index.html");
 /// Style sheets, in the order in which they apply, and scripts.
 pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "../../console/":
-    "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css"
-    "access.js" "api.js" "app.js" "buckets.js" "clients.js" "cluster.js" "dom.js" "editor.js" "events.js"
-    "file-types.js" "folder.js" "format.js" "icons.js" "json.js" "keys.js" "layout.js" "migration.js"
-    "objects.js" "overview.js" "policy.js" "routes.js" "rules.js" "settings.js" "sign-in.js" "thumbnails.js"
-    "tokens.js" "ui.js" "upload.js" "versions.js" "work.js"
+    "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css" "styles/access.css"
+    "styles/buckets.css" "styles/cluster.css" "styles/manual.css" "styles/objects.css" "styles/overview.css"
+    "access.js" "api.js" "app.js" "bucket-access.js" "bucket-documents.js" "bucket-frame.js" "bucket-model.js"
+    "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
+    "cluster.js" "dom.js" "editor.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
+    "health.js" "icons.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
+    "layout.js" "links.js" "manual/markdown.js" "manual/page.js" "migration.js" "nodes.js" "object-actions.js"
+    "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/summary.js"
+    "overview/traffic.js" "pager.js" "policy.js" "preview.js" "progress.js" "routes.js" "rules.js"
+    "settings.js" "sign-in.js" "thumbnails.js" "tokens.js" "ui.js" "upload-sources.js" "upload.js"
+    "versions.js" "work.js"
 };
 
 /// The pages of the manual, which the console renders.
