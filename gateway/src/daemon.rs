@@ -4,7 +4,7 @@
 //! clock; [`run`] gives it the operating system's and waits for the signal to stop.
 
 use crate::admin::health::{Monitor, set_gauges};
-use crate::admin::{Access, Admin, Domains};
+use crate::admin::{Access, Admin, Announcer, Domains};
 use crate::auth::{AuthConfig, PublicUrl};
 use crate::console::{BesideAdmin, Console, Setup};
 use crate::domain::Gateway;
@@ -118,6 +118,9 @@ impl Clock for ClusterClock {
     }
 }
 
+/// Their requests do not count as traffic.
+const OPERATOR_PORTS: [&str; 2] = ["admin", "console"];
+
 /// Requests of a port in metrics.
 struct Observed(ApiMetrics, Arc<Traffic>);
 
@@ -127,7 +130,7 @@ impl Observer for Observed {
     fn finished(&self, request: &Finished) {
         self.0.observe(request.endpoint, request.status, request.latency.as_secs_f64());
         self.0.observe_bytes(request.bytes_received, request.bytes_sent);
-        if !["admin", "console"].contains(&request.api) {
+        if !OPERATOR_PORTS.contains(&request.api) {
             self.1.add(request);
         }
     }
@@ -154,6 +157,7 @@ struct Ports {
     proxies: Vec<Network>,
     metrics: Arc<Metrics>,
     traffic: Arc<Traffic>,
+    announcer: Arc<Announcer>,
     stop: CancellationToken,
     running: TaskTracker,
 }
@@ -167,7 +171,11 @@ impl Ports {
         handler: Arc<dyn Handler>,
         more_connections: usize,
     ) -> anyhow::Result<String> {
-        let observer = Arc::new(Observed(ApiMetrics::new(&self.metrics, api)?, self.traffic.clone()));
+        let metrics = ApiMetrics::new(&self.metrics, api)?;
+        if !OPERATOR_PORTS.contains(&api) {
+            self.announcer.count(metrics.clone());
+        }
+        let observer = Arc::new(Observed(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.max_connections += more_connections;
         // Polls are many by nature, and often of one application.
@@ -206,12 +214,16 @@ pub async fn run(
     });
     let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION"))?);
     core.membership.cluster().observe(RpcMetrics::new(&metrics)?);
+    let (zone, s3_addr) = (config.zone.clone(), config.s3_api.api_bind_addr.clone());
+    let announcer = Announcer::new(core.env.clone(), core.membership.clone(), zone, s3_addr);
+    env.spawn("announce the gateway", announcer.clone().run());
     let ports = Ports {
         env: env.clone(),
         limits: config.limits.clone(),
         proxies: config.trusted_proxies(),
         metrics: metrics.clone(),
         traffic: Arc::default(),
+        announcer,
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
     };
@@ -297,7 +309,7 @@ async fn operator_ports(
         return Ok(());
     }
     let env = &ports.env;
-    let admin = Arc::new(admin(config, env, core, ports.metrics.clone(), tls.clone()));
+    let admin = Arc::new(admin(config, core, ports, tls.clone()));
     env.spawn("health of the nodes", admin.clone().watch_nodes());
     sample_cluster(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {
@@ -305,10 +317,9 @@ async fn operator_ports(
         env: core.env.clone(),
         admin: admin.clone(),
         s3,
-        s3_addr: &config.s3_api.api_bind_addr,
-        s3_tls: tls.is_some(),
-        secret: config.rpc_secret(),
-        config: &config.console,
+        k2v: k2v(config, core, &ports.stop),
+        tls: tls.is_some(),
+        config,
         traffic: ports.traffic.clone(),
     }));
     if let Some(addr) = admin_addr {
@@ -378,18 +389,13 @@ async fn load_tls(
     Ok(Some(tls))
 }
 
-fn admin(
-    config: &GatewayConfig,
-    env: &Env,
-    core: &Core,
-    metrics: Arc<Metrics>,
-    tls: Option<Arc<Tls>>,
-) -> Admin {
+fn admin(config: &GatewayConfig, core: &Core, ports: &Ports, tls: Option<Arc<Tls>>) -> Admin {
     Admin {
         gateway: core.gateway.clone(),
         membership: core.membership.clone(),
-        layout: LayoutManager::new(env.clone(), core.membership.clone()),
-        metrics,
+        layout: LayoutManager::new(ports.env.clone(), core.membership.clone()),
+        metrics: ports.metrics.clone(),
+        announcer: ports.announcer.clone(),
         region: config.s3_api.s3_region.clone(),
         access: ArcSwap::from_pointee((&config.admin).into()),
         monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone()),

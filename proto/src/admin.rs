@@ -12,6 +12,7 @@ mod object;
 pub mod openapi;
 mod operate;
 mod origin;
+mod overview;
 mod statistics;
 mod token;
 
@@ -23,6 +24,7 @@ pub use layout::*;
 pub use object::*;
 pub use operate::*;
 pub use origin::*;
+pub use overview::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use statistics::*;
@@ -58,6 +60,8 @@ endpoints! {
     GetClusterStatus GET,
     GetClusterHealth GET,
     GetClusterStatistics GET,
+    GetClusterTopology GET,
+    GetClusterTraffic GET,
     ConnectClusterNodes POST,
     ForgetClusterNode POST,
     GetClusterLayout GET,
@@ -140,6 +144,9 @@ pub struct ErrorBody {
     pub region: String,
     /// The path of the request.
     pub path: String,
+    /// *Extension*: where a refused bucket policy is wrong, such as `Statement[0].Action`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
 }
 
 // ---- Cluster ----
@@ -186,6 +193,9 @@ pub struct Node {
     /// *Extension*: the estimated time to fetch them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_secs_left: Option<u64>,
+    /// *Extension*: bytes of blocks on its disks; absent if it is down or runs a release before 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
     /// *Extension*: the disks with its blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,

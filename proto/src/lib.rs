@@ -28,6 +28,7 @@ pub mod fanout;
 pub mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod gateways;
 pub mod greet;
 mod greetings;
 mod handler;

@@ -48,6 +48,8 @@ fn messages_and_replies_keep_their_form() {
         membership::ReadInventory,
         membership::ReadStatus,
         membership::ReadReport,
+        membership::AnnounceGateway,
+        membership::ListGateways,
         operate::ListWorkers,
         operate::ReadVariables,
         operate::SetVariable,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub const CONTENT_TYPE: &str = prometheus::TEXT_FORMAT;
 
 /// Upper bounds of the buckets of every duration, in seconds: from a cached read to a stuck WAN link.
-const SECONDS: [f64; 17] =
+pub(super) const SECONDS: [f64; 17] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0];
 
 /// A metric could not be registered: two have the same name, or a name is malformed.

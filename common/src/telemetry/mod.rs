@@ -9,6 +9,7 @@ pub mod libraries;
 pub mod metric;
 mod process;
 pub mod span;
+pub mod totals;
 
 use crate::config::{LogConfig, LogFormat, TraceConfig};
 use crate::env::Env;

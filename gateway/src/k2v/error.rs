@@ -50,6 +50,7 @@ impl K2vFailure {
             message: self.message,
             region: region.into(),
             path: path.into(),
+            location: None,
         };
         let json = serde_json::to_vec(&body).unwrap_or_default();
         let mut response = Response::new(ResponseBody::from(json));

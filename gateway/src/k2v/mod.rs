@@ -14,7 +14,7 @@ mod request;
 pub mod route;
 
 use crate::auth::payload::Payload;
-use crate::auth::{AuthConfig, AuthError};
+use crate::auth::{AuthConfig, AuthError, Proof};
 use crate::authorize::{self, AccessRequest, Requester};
 use crate::domain::{DomainError, Gateway};
 use crate::front::{Accepted, Api, Front, FrontError, Head, Place};
@@ -71,7 +71,7 @@ impl Api for K2v {
     ) -> BoxFuture<'_, K2vResult<Response<ResponseBody>>> {
         Box::pin(async move {
             let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
-            if caller.key.is_none() {
+            if caller.key.is_none() && caller.proof != Proof::Operator {
                 return Err(FrontError::Auth(AuthError::Anonymous).into());
             }
             check_headers(&head.headers)?;

@@ -14,7 +14,7 @@ use hayloft_common::layout::{
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::telemetry::metric::Metrics;
 use hayloft_gateway::admin::health::Monitor;
-use hayloft_gateway::admin::{Access, Admin, Domains};
+use hayloft_gateway::admin::{Access, Admin, Announcer, Domains};
 use hayloft_gateway::daemon::{self, Core, Parts};
 use hayloft_gateway::http::server::{Handler as HttpHandler, RequestInfo, Slot};
 use hayloft_gateway::layout::LayoutManager;
@@ -213,6 +213,7 @@ pub(crate) fn admin(core: &Core) -> Admin {
         tls: None,
         domains: Domains::default(),
         monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), None),
+        announcer: Announcer::new(core.env.clone(), core.membership.clone(), None, String::new()),
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 /// How exposed a bucket is, and how well it guards against deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties")]
 pub struct BucketProperties {
     /// Anonymous callers have some access, possibly only to a prefix or under conditions.
     pub public: bool,
@@ -22,6 +23,10 @@ pub struct BucketProperties {
     pub public_object_acls: bool,
     /// The above in single words, for lists.
     pub labels: Vec<String>,
+    /// It has a website configuration.
+    pub website: bool,
+    /// It is being migrated from another store.
+    pub migrating: bool,
     /// Why the bucket's settings cannot be read. All other fields are then meaningless.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -37,6 +37,9 @@ pub struct ClusterHealth {
     /// *Extension*: what to do about each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<String>,
+    /// *Extension*: the section of the manual for each of them, such as `troubleshooting.md#a-disk-is-full`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub manual: Vec<String>,
     /// *Extension*: what the status means for clients, in a sentence or two.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub summary: String,

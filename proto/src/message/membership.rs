@@ -5,6 +5,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
 };
+use hayloft_common::telemetry::totals::RequestTotals;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -189,6 +190,45 @@ pub struct PeerLink {
     pub dial_error: Option<String>,
     /// The peer keeps calling this node, which cannot call it back.
     pub inbound_only: bool,
+    /// The smoothed round-trip time of pings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rtt_micros: Option<u64>,
+}
+
+/// A gateway's requests, by wall-clock time since the epoch divided by `gateways::STEP`.
+pub type TrafficSamples = BTreeMap<u64, RequestTotals>;
+
+/// What a gateway says of itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayInfo {
+    pub id: NodeId,
+    pub hostname: String,
+    pub zone: Option<String>,
+    /// The bind address of its S3 port.
+    pub address: String,
+    pub version: String,
+}
+
+/// Tells a storage node that a gateway is running. Nodes before 0.3 do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnounceGateway {
+    pub info: GatewayInfo,
+    /// Its latest samples.
+    pub traffic: TrafficSamples,
+}
+
+/// Asks for the gateways that have announced themselves. Nodes before 0.3 do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListGateways {
+    pub with_traffic: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayRecord {
+    pub info: GatewayInfo,
+    /// Since its last announcement.
+    pub silent_secs: u64,
+    pub traffic: TrafficSamples,
 }
 
 message!(Exchange => ExchangeReply, 40, Small, epoch: false);
@@ -199,3 +239,5 @@ message!(LearnLayout => (), 44, Small, epoch: false);
 message!(ReadInventory => Inventory, 45, Small, epoch: false);
 message!(ReadStatus => NodeStatus, 46, Small, epoch: false);
 message!(ReadReport => NodeReport, 47, Small, epoch: false);
+message!(AnnounceGateway => (), 48, Small, epoch: false);
+message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false);

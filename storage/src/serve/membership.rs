@@ -9,8 +9,8 @@ use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::membership::{
-    AcceptLayout, DiskStatus, Exchange, Inventory, LearnLayout, NodeReport, NodeStatus, PeerLink,
-    PrepareLayout, ReadInventory, ReadReport, ReadStatus, StageChanges,
+    AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
+    NodeStatus, PeerLink, PrepareLayout, ReadInventory, ReadReport, ReadStatus, StageChanges,
 };
 use hayloft_proto::one_way::Direction as LinkDirection;
 use std::collections::BTreeSet;
@@ -97,6 +97,7 @@ impl Service {
             connected: pool.peer_stats(info.id).connected,
             dial_error: pool.dial_error(info.id),
             inbound_only: control.membership.one_way(info.id) == Some(LinkDirection::Inbound),
+            rtt_micros: pool.peer_stats(info.id).srtt.map(|rtt| rtt.as_micros() as u64),
         });
         reply(&NodeReport {
             status,
@@ -107,6 +108,15 @@ impl Service {
             peers: peers.collect(),
             lost_blocks: self.background.block_work.lost().len() as u64,
         })
+    }
+
+    pub(super) async fn announce_gateway(&self, request: Request<AnnounceGateway>) -> Answer {
+        self.gateways.record(request.message, self.node.env.now());
+        reply(&())
+    }
+
+    pub(super) async fn list_gateways(&self, request: Request<ListGateways>) -> Answer {
+        reply(&self.gateways.list(request.message.with_traffic, self.node.env.now()))
     }
 
     async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {

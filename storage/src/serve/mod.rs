@@ -21,6 +21,7 @@ use bytes::Bytes;
 use hayloft_common::id::NodeId;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::gateways::Directory;
 use hayloft_proto::hello::Role;
 use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
@@ -42,6 +43,7 @@ pub struct Service {
     passed_on: Arc<Semaphore>,
     /// Held by who replaces a damaged row.
     repairing_row: Arc<Semaphore>,
+    gateways: Directory,
 }
 
 /// A request, and the layout epoch at which it was admitted: what it writes must be written at that epoch.
@@ -149,6 +151,8 @@ answers! {
         ReadInventory => inventory,
         ReadStatus => status,
         ReadReport => report,
+        AnnounceGateway => announce_gateway,
+        ListGateways => list_gateways,
     }
 }
 
@@ -160,6 +164,7 @@ impl Service {
             k2v_late: Arc::new(LateCalls::new(K2V_LATE_BYTES)),
             passed_on: Arc::new(Semaphore::new(PASSED_ON)),
             repairing_row: Arc::new(Semaphore::new(1)),
+            gateways: Directory::default(),
         }
     }
 

@@ -107,6 +107,14 @@ impl Operation {
                 Self::new::<api::ForgetClusterNode>("Cluster", "Forget a node that is down and has no role")
                     .body::<api::ForgetClusterNode>()
             }
+            E::GetClusterTopology => Self::new::<api::ClusterTopology>(
+                "Cluster",
+                "List the gateways and the round-trip times between zones",
+            ),
+            E::GetClusterTraffic => Self::new::<api::ClusterTraffic>(
+                "Cluster",
+                "Get the requests, errors and latency of the last hour",
+            ),
             E::ListEvents => {
                 Self::new::<api::EventList>("Cluster", "List incidents and administrative changes")
                     .query(&[EVENT_LIMIT, BEFORE])

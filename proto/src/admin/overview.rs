@@ -1,0 +1,87 @@
+//! JSON of GetClusterTopology and GetClusterTraffic (*extensions*).
+
+use hayloft_common::id::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Response of GetClusterTopology (*extension*).
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterTopology {
+    /// The gateways that were heard from in the last hour.
+    pub gateways: Vec<GatewayStatus>,
+    /// One for each pair of zones in the layout.
+    pub links: Vec<ZoneLink>,
+}
+
+/// A gateway.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GatewayStatus {
+    /// It changes at each start, unless `identity_file` is set.
+    pub id: NodeId,
+    /// For a gateway before 0.3, possibly its IP address.
+    pub hostname: String,
+    /// `null` if none is configured, and before 0.3.
+    pub zone: Option<String>,
+    /// `null` before 0.3.
+    pub version: Option<String>,
+    /// False after 20 seconds of silence.
+    pub is_up: bool,
+    /// It is the gateway that answers.
+    pub is_self: bool,
+    /// Present if it is down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_seen_secs_ago: Option<u64>,
+}
+
+/// The connections between the storage nodes of two zones, as those nodes report them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ZoneLink {
+    /// In alphabetical order.
+    pub zones: [String; 2],
+    /// Whether any of them is open; `null` if no node reports on them.
+    pub is_up: Option<bool>,
+    /// The shortest smoothed round-trip time among them; `null` if none was measured.
+    pub rtt_ms: Option<f64>,
+}
+
+/// Response of GetClusterTraffic (*extension*): S3, K2V and website requests of the last hour. The history is kept in memory.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClusterTraffic {
+    /// The interval that one point covers.
+    pub step_secs: u64,
+    pub scope: TrafficScope,
+    /// The oldest first, without gaps.
+    pub points: Vec<TrafficPoint>,
+}
+
+/// Whose requests are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum TrafficScope {
+    /// Those of all gateways of release 0.3 or later.
+    Cluster,
+    /// Only those of the gateway that answers, because no storage node of release 0.3 or later did.
+    Gateway,
+}
+
+/// The requests that ended in one interval.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TrafficPoint {
+    /// The start of the interval.
+    pub at: String,
+    pub requests: u64,
+    /// Responses with a status of 400 to 499.
+    pub client_errors: u64,
+    /// Responses with a status of 500 or more.
+    pub server_errors: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
+    /// The median time to the response headers, estimated from a histogram and without K2V polls; `null` without requests.
+    pub latency_p50_ms: Option<f64>,
+    /// The 99th percentile of the same.
+    pub latency_p99_ms: Option<f64>,
+}
