@@ -40,3 +40,11 @@ def sign_in(cluster: Cluster, **credentials: str) -> str:
     """Returns the cookie. Without credentials it is that of the admin token."""
     body = json.dumps(credentials or {"token": cluster.info["admin"]["token"]}).encode()
     return fetch(f"{console(cluster)}/session", method="POST", body=body).cookie
+
+
+def admin(cluster: Cluster, endpoint: str, body: Any = None, gateway: int = 0) -> Any:
+    """Calls the admin API with the admin token, and returns the JSON of its response or error."""
+    connection = http.client.HTTPConnection(cluster.processes("gateway")[gateway]["admin_addr"], timeout=60)
+    method, data = ("GET", None) if body is None else ("POST", json.dumps(body))
+    connection.request(method, f"/v2/{endpoint}", data, {"authorization": f"Bearer {cluster.info['admin']['token']}"})
+    return json.loads(connection.getresponse().read())

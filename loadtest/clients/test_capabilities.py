@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import BIN, Cluster, has_ended, wait_for
+from console_http import admin
 from old_stores import client, policy, statement
 from test_import_rights import SECRET, Export
 from test_rolling import programs_of
@@ -85,6 +86,11 @@ def test_an_upgrade_refuses_the_policies_that_an_old_gateway_cannot_read(mixed: 
         assert put_policy(new, bucket, fields) == ""
         assert old.get_bucket_policy(Bucket=bucket)["Policy"] == new.get_bucket_policy(Bucket=bucket)["Policy"]
         old.put_object(Bucket=bucket, Key="a", Body=b"x")
+
+
+def test_an_old_gateway_is_listed_without_a_version(mixed: Cluster) -> None:
+    gateways = admin(mixed, "GetClusterTopology")["gateways"]
+    assert sorted((gateway["isSelf"], gateway["version"] is None) for gateway in gateways) == [(False, True), (True, False)]
 
 
 def test_an_upgrade_refuses_such_a_policy_in_the_admin_api_too(mixed: Cluster, tmp_path: pathlib.Path) -> None:

@@ -185,6 +185,8 @@ def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
     wait_for(lambda: api.attempt("ClusterLayoutSkipDeadNodes", {"version": version})[0] == 200)
     wait_for(lambda: api.attempt("ForgetClusterNode", {"id": node["node_id"]})[0] == 200, timeout=120)
     assert api("ListEvents", limit=2)["events"]
+    assert api("GetClusterTopology")["links"]
+    wait_for(lambda: api("GetClusterTraffic")["points"])
 
 
 @pytest.mark.parametrize("extended", ["true", "false"])

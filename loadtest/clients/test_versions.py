@@ -121,7 +121,7 @@ def test_a_folder_that_was_deleted_comes_back(cluster: Cluster, s3: Any, kept: s
     assert cluster.ctl(*restore, "--yes") == {"restored": 20, "removed": 0, "at": ANY}
     assert read(s3, kept, "holidays/3") == b"xxx"
     assert read(s3, kept, "other") == b"x"
-    assert "is no date" in cluster.ctl("bucket", "restore", kept, "--at", "soon", check=False).stderr
+    assert "is not a date" in cluster.ctl("bucket", "restore", kept, "--at", "soon", check=False).stderr
 
 
 def test_nobody_who_has_the_key_can_destroy_backups(cluster: Cluster, request: pytest.FixtureRequest) -> None:

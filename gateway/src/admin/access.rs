@@ -6,7 +6,7 @@ use crate::control::known::Settings;
 use crate::domain::{Bucket, DomainError, Keeps, Standing};
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{Lifecycle, ObjectLock, Versioning};
+use hayloft_common::schema::setting::{Lifecycle, ObjectLock, Origin, Setting as _, Versioning, Website};
 use hayloft_common::schema::{BucketRow, KeyId, KeyRow, Permissions, SettingsRow};
 use hayloft_proto::admin::{
     AccessGrant, AccessOfKey, AccessSource, AccessToBucket, BucketAccess, BucketProperties, EffectiveAccess,
@@ -146,6 +146,8 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
         noncurrent_days: settings.get::<Lifecycle>()?.and_then(|rules| rules.shortest_noncurrent_days()),
         public_object_acls: effective::object_acls_can_publish(&bucket),
         labels: labels.iter().filter(|(applies, _)| *applies).map(|(_, word)| (*word).to_owned()).collect(),
+        website: settings.row.document(Website::NUMBER).is_some(),
+        migrating: matches!(settings.get(), Ok(Some(Origin { is_left: false, .. }))),
         error: None,
     })
 }

@@ -9,12 +9,15 @@ use crate::limits::{CONTROL_TOLD, FAN_OUT};
 use crate::s3::xml::encode_setting;
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
-use hayloft_common::schema::setting::{Kind, Origin, Refusal, SETTINGS, Setting as _, Versioning};
+use hayloft_common::schema::setting::{
+    BucketPolicy, Kind, Origin, Refusal, SETTINGS, Setting as _, Versioning,
+};
 use hayloft_common::schema::{self, BucketRow, KeyId, Permissions};
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
     BucketSize, CreateBucket, LocalAlias, Quotas, UpdateBucket, WebsiteAccess, WebsiteConfig,
 };
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -231,7 +234,11 @@ impl Admin {
                 let names = self.gateway.control.bucket_row(id).await?.names();
                 let value = aws_json::to_stored_form(kind, value.clone(), &names)
                     .map_err(|why| refused(Refusal::Malformed(why)))?;
-                Some(kind.encode_json(value.to_string().as_bytes()).map_err(refused)?)
+                let document = kind.encode_json(value.to_string().as_bytes());
+                Some(
+                    document
+                        .map_err(|e| AdminError { location: policy_error_location(&value), ..refused(e) })?,
+                )
             }
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
@@ -264,13 +271,15 @@ impl Admin {
         let Some(name) = name else {
             return match website {
                 None => Ok(()),
-                Some(_) => Err(AdminError::bad("a website needs a name that everybody knows")),
+                Some(_) => {
+                    Err(AdminError::bad("a website needs a global alias: add one to the bucket first"))
+                }
             };
         };
         let old = shown.settings.get("policy");
         let wanted = website.is_some().then_some(("", false));
         let policy = policy::publish(policy::WEBSITE, old, &name, wanted)
-            .map_err(|e| AdminError::bad(format!("the bucket's policy can't be read: {e}")))?;
+            .map_err(|e| AdminError::bad(format!("the bucket's policy cannot be read: {e}")))?;
         if website.as_ref() != shown.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;
         }
@@ -325,6 +334,12 @@ impl Admin {
         }
         self.shown_bucket(id).await
     }
+}
+
+/// Where a policy in its stored form is wrong; `None` for other settings, and for errors of the document as a whole.
+fn policy_error_location(setting: &Value) -> Option<String> {
+    let error = BucketPolicy::deserialize(setting).ok()?.read().err()?;
+    Some(error.at).filter(|at| at.starts_with(char::is_uppercase))
 }
 
 fn text(value: &Value) -> Option<String> {

@@ -26,8 +26,9 @@ impl Admin {
         self.membership.round().await;
         self.monitor.poll_nodes().await;
         let Facts { layout, nodes, .. } = self.monitor.facts();
-        let shown = |(id, node): (NodeId, NodeFacts)| {
-            self.node(&layout, id, node.current().map(|report| report.status.clone()))
+        let shown = |(id, node): (NodeId, NodeFacts)| Node {
+            used_bytes: node.current().and_then(|report| report.used_bytes),
+            ..self.node(&layout, id, node.current().map(|report| report.status.clone()))
         };
         Ok(ClusterStatus {
             layout_version: layout.current.version,
@@ -95,6 +96,7 @@ impl Admin {
             },
             role: layout.current.roles.get(&id).map(node_role),
             data_partition: disks,
+            used_bytes: None,
             disks: status.iter().flat_map(|status| &status.disks).map(shown_disk).collect(),
             resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |left| left.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),

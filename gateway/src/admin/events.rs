@@ -68,7 +68,7 @@ impl Watched {
             let (version, phase) = layout;
             match phase {
                 Phase::Stable => {
-                    news.push((EventKind::News, format!("Layout version {version} is in force.")));
+                    news.push((EventKind::News, format!("Layout version {version} is active.")));
                 }
                 Phase::Introduced => {
                     news.push((EventKind::News, format!("Data is moving to layout version {version}.")));

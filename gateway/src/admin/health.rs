@@ -6,6 +6,7 @@
 mod capacity;
 mod facts;
 mod gauges;
+mod links;
 mod model;
 mod monitor;
 mod problems;
@@ -17,4 +18,4 @@ pub use facts::{Facts, NodeFacts};
 pub use gauges::set_gauges;
 pub use model::assess;
 pub use monitor::Monitor;
-pub(super) use {capacity::usable_metadata, warnings::layout_warnings};
+pub(super) use {capacity::usable_metadata, links::zone_links, warnings::layout_warnings};

@@ -27,11 +27,8 @@ impl Admin {
     }
 
     pub(super) async fn list_keys_info(&self, call: &Call) -> Result<Vec<KeyInfo>, AdminError> {
-        let mut out = Vec::new();
-        for row in paged(call, self.gateway.control.list_keys().await?)? {
-            out.push(self.shown_key(&row, false).await?);
-        }
-        Ok(out)
+        let (keys, buckets) = (self.gateway.control.list_keys().await?, self.buckets_by_id().await?);
+        Ok(paged(call, keys)?.iter().map(|row| self.describe_key(row, &buckets, false)).collect())
     }
 
     pub(super) async fn key_info(&self, call: &Call) -> Result<KeyInfo, AdminError> {
@@ -124,8 +121,19 @@ impl Admin {
     }
 
     async fn shown_key(&self, row: &KeyRow, show_secret: bool) -> Result<KeyInfo, AdminError> {
-        let buckets = self.gateway.control.list_buckets().await?;
-        let buckets: BTreeMap<BucketId, BucketRow> = buckets.into_iter().map(|b| (b.id, b)).collect();
+        Ok(self.describe_key(row, &self.buckets_by_id().await?, show_secret))
+    }
+
+    async fn buckets_by_id(&self) -> Result<BTreeMap<BucketId, BucketRow>, AdminError> {
+        Ok(self.gateway.control.list_buckets().await?.into_iter().map(|row| (row.id, row)).collect())
+    }
+
+    fn describe_key(
+        &self,
+        row: &KeyRow,
+        buckets: &BTreeMap<BucketId, BucketRow>,
+        show_secret: bool,
+    ) -> KeyInfo {
         let mut entries: BTreeMap<BucketId, KeyBucket> = BTreeMap::new();
         let entry = |id: &BucketId| {
             buckets.get(id).map(|bucket| KeyBucket {
@@ -147,7 +155,7 @@ impl Admin {
                 entries.entry(id).or_insert(shown).local_aliases.push(alias.clone());
             }
         }
-        Ok(KeyInfo {
+        KeyInfo {
             access_key_id: row.id.to_string(),
             secret_access_key: show_secret.then(|| row.secret.clone()),
             name: row.name.value.clone(),
@@ -157,7 +165,7 @@ impl Admin {
             permissions: KeyPermissions { create_bucket: row.create_bucket.value },
             buckets: entries.into_values().collect(),
             access: None,
-        })
+        }
     }
 }
 

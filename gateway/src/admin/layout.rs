@@ -99,12 +99,12 @@ impl Admin {
             names.join(", ")
         )];
         message.push(match skipped.partitions_at_risk {
-            0 => "Every partition keeps enough copies: nothing is risked.".to_owned(),
+            0 => "Every partition keeps enough copies, so no data is at risk.".to_owned(),
             n => format!(
                 "At risk: {n} partition(s), of which acknowledged writes are lost or missed if they were only on the skipped nodes."
             ),
         });
-        message.push("A skipped node that comes back takes part again.".to_owned());
+        message.push("A skipped node rejoins automatically when it returns.".to_owned());
         Ok(SkippedDeadNodes {
             ack_updated: skipped.not_at_epoch,
             sync_updated: skipped.not_synced,

@@ -4,6 +4,7 @@
 //! one API that looks at nodes, through [`crate::layout`] and the membership; keys and buckets go through the domain.
 
 mod access;
+mod announce;
 mod aws_json;
 mod buckets;
 mod changes;
@@ -19,6 +20,7 @@ mod node;
 mod objects;
 mod operate;
 mod origins;
+mod overview;
 mod search;
 mod state;
 mod strict;
@@ -65,8 +67,10 @@ pub struct Admin {
     pub tls: Option<Arc<Tls>>,
     pub domains: Domains,
     pub monitor: Arc<health::Monitor>,
+    pub announcer: Arc<Announcer>,
 }
 
+pub use announce::Announcer;
 pub use state::Domains;
 
 /// Who may use the port. It can change while the gateway runs.
@@ -94,11 +98,13 @@ pub struct AdminError {
     status: StatusCode,
     code: &'static str,
     message: String,
+    /// Where a document of the request is wrong.
+    location: Option<String>,
 }
 
 impl AdminError {
     fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into() }
+        Self { status, code, message: message.into(), location: None }
     }
 
     fn bad(message: impl Into<String>) -> Self {
@@ -283,7 +289,7 @@ impl Admin {
             return Err(AdminError::bad(format!("there is no endpoint {path}")));
         };
         if !holder.covers(endpoint.name()) {
-            let text = format!("this token is not for {}", endpoint.name());
+            let text = format!("the scope of this token does not include {}", endpoint.name());
             return Err(AdminError::forbidden(text));
         }
         if request.method().as_str() != endpoint.method() {
@@ -291,7 +297,7 @@ impl Admin {
             return Err(AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", text));
         }
         let query = Query::parse(request.uri().query().unwrap_or_default())
-            .map_err(|_| AdminError::bad("the query is not well-formed"))?;
+            .map_err(|_| AdminError::bad("the query string is malformed"))?;
         let only_known = strict::wants_only_known(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
         let call = Call { query, body, holder };
@@ -312,6 +318,8 @@ impl Admin {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),
             Endpoint::GetClusterHealth => json(&self.monitor.current_health().await),
             Endpoint::GetClusterStatistics => json(&self.cluster_statistics().await?),
+            Endpoint::GetClusterTopology => json(&self.cluster_topology().await),
+            Endpoint::GetClusterTraffic => json(&self.cluster_traffic().await),
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
             Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
@@ -420,6 +428,7 @@ impl Admin {
             message: error.message.clone(),
             region: self.region.clone(),
             path: path.into(),
+            location: error.location.clone(),
         };
         response(error.status, "application/json", serde_json::to_vec(&body).unwrap_or_default().into())
     }

@@ -32,7 +32,7 @@ impl Admin {
         let statuses = join_all(nodes.iter().map(|node| self.ask_status(*node))).await;
         for (node, status) in nodes.into_iter().zip(statuses) {
             if status.is_none() {
-                out.error.insert(node, "it does not answer".to_owned());
+                out.error.insert(node, "the node did not respond".to_owned());
                 continue;
             }
             let (shown, common) = (self.node(&layout, node, status), self.common_info(node));
@@ -84,7 +84,7 @@ impl Admin {
         };
         for (node, status, errors) in join_all(self.nodes(call)?.into_iter().map(ask)).await {
             let (Some(status), Ok((errors, _))) = (status, errors) else {
-                out.error.insert(node, "it does not answer".to_owned());
+                out.error.insert(node, "the node did not respond".to_owned());
                 continue;
             };
             let disks = status.disks.iter().map(|disk| {

@@ -55,8 +55,8 @@ impl Admin {
         let now_ms = self.now_ms();
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
-            let ways = "such as 2030-01-31 or 2030-01-31T12:00:00Z, no time such as 2h, and no snapshot of the bucket";
-            AdminError::bad(format!("`{text}` is no date, {ways}"))
+            let ways = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
+            AdminError::bad(format!("`{text}` is not a date {ways}"))
         })
     }
 

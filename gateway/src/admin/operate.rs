@@ -62,7 +62,7 @@ impl Admin {
                 let pool = self.membership.cluster().pool();
                 let up = known.into_keys().filter(|node| pool.peer_stats(*node).connected);
                 let nearest = up.min_by_key(|node| pool.peer_stats(*node).srtt);
-                let none = || AdminError::not_found("NoSuchNode", "no storage node answers");
+                let none = || AdminError::not_found("NoSuchNode", "no storage node responded");
                 return Ok(vec![nearest.ok_or_else(none)?]);
             }
             Some(wanted) => wanted,

@@ -15,10 +15,10 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let mut json = serde_json::Deserializer::from_slice(body);
     let read = serde_ignored::deserialize(&mut json, |path| unknown.push(path.to_string()));
     let value = read.and_then(|value| json.end().map(|()| value));
-    let value = value.map_err(|e| format!("the body is not what is expected: {e}"))?;
+    let value = value.map_err(|e| format!("the request body is invalid: {e}"))?;
     match &unknown[..] {
         [] => Ok(value),
-        names => Err(format!("not known here, so nothing was done: `{}`", names.join("`, `"))),
+        names => Err(format!("unknown fields, so nothing was changed: `{}`", names.join("`, `"))),
     }
 }
 
@@ -46,6 +46,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         E::GetClusterHealth => &[
             "problems",
             "advice",
+            "manual",
             "summary",
             "warnings",
             "redundancy",
@@ -54,7 +55,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "nodes",
             "failedLinks",
         ],
-        E::GetClusterStatus | E::GetNodeInfo => &["resyncSecsLeft", "disks"],
+        E::GetClusterStatus | E::GetNodeInfo => &["resyncSecsLeft", "usedBytes", "disks"],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
         E::ListBlockErrors => &["lastError"],
         E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => {

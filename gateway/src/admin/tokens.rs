@@ -18,7 +18,7 @@ fn no_such_token(id: &str) -> AdminError {
 #[expect(clippy::option_option, reason = "leave it, remove it, or set it")]
 pub(super) fn expiration(text: Option<&str>, never: bool) -> Result<Option<Option<u64>>, AdminError> {
     match (text, never) {
-        (Some(_), true) => Err(AdminError::bad("`expiration` and `neverExpires` exclude each other")),
+        (Some(_), true) => Err(AdminError::bad("`expiration` and `neverExpires` cannot be used together")),
         (None, true) => Ok(Some(None)),
         (None, false) => Ok(None),
         (Some(text), false) => {

@@ -1,4 +1,4 @@
-//! A folder as one file: all objects below a prefix, as a ZIP archive that is made while it is sent.
+//! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
 //!
 //! Objects that the caller may not read are left out.
 
@@ -24,10 +24,10 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc::{self, Sender};
 
-/// Pieces that wait for the line.
+/// Chunks buffered for the connection.
 const WAITING: usize = 4;
 
-/// The browser has gone.
+/// The browser closed the connection.
 struct Gone;
 
 enum Ended {
@@ -58,13 +58,14 @@ impl Console {
         let bucket =
             query.get("bucket").ok_or_else(|| Denied::bad("the query parameter `bucket` is missing"))?;
         let prefix = query.get("prefix").unwrap_or_default().to_owned();
+        let names = selection(&query);
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
         // The archive lists with a prefix and nothing else, whatever other parameters the request has.
         let listed = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
         let list =
             access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
         if list.snapshot.is_some() {
-            return Err(Denied::bad("a folder of a snapshot can't be downloaded as an archive"));
+            return Err(Denied::bad("a folder of a snapshot cannot be downloaded as an archive"));
         }
         let listing = authorize::authorize(&self.gateway, list).await.map_err(DomainError::from)?;
         let read = access_request(&requester, Call::plain(&GET_OBJECT, bucket, &prefix))?;
@@ -74,8 +75,8 @@ impl Console {
         let (sender, mut pieces) = mpsc::channel(WAITING);
         let gateway = self.gateway.clone();
         self.env.spawn("archive", async move {
-            if let Err(Ended::Failed(error)) = write(&gateway, &listing, &prefix, &sender).await {
-                // The connection breaks, so that nobody takes a part for the whole.
+            if let Err(Ended::Failed(error)) = write(&gateway, &listing, &prefix, &names, &sender).await {
+                // The connection breaks, so that a partial archive does not look complete.
                 let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
             }
         });
@@ -88,6 +89,22 @@ impl Console {
             .extend(HeaderValue::from_str(&disposition).ok().map(|how| (header::CONTENT_DISPOSITION, how)));
         Ok(response)
     }
+}
+
+/// The selected names, each once and none inside a selected folder. The empty name is the whole prefix.
+fn selection(query: &Query) -> Vec<String> {
+    let given = query.iter().filter(|(parameter, _)| *parameter == "name");
+    let mut names: Vec<String> = given.map(|(_, name)| name.to_owned()).collect();
+    if names.is_empty() {
+        names.push(String::new());
+    }
+    names.sort();
+    names.dedup_by(|name, kept| name == kept || (is_folder(kept) && name.starts_with(kept.as_str())));
+    names
+}
+
+fn is_folder(name: &str) -> bool {
+    name.is_empty() || name.ends_with('/')
 }
 
 fn access_request(requester: &Requester, call: Call<'_>) -> Result<AccessRequest, DomainError> {
@@ -122,40 +139,69 @@ async fn write(
     gateway: &Arc<Gateway>,
     listing: &Permit,
     prefix: &str,
+    names: &[String],
     to: &Sender<io::Result<Bytes>>,
 ) -> Result<(), Ended> {
-    let bucket = listing.bucket();
     // Names in the archive begin with the folder itself.
     let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
-    let (mut zip, mut start) = (Zip::default(), ListStart::Beginning);
-    loop {
-        let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
-        listing.confirm(gateway).await.map_err(DomainError::from)?;
-        let page = gateway.overlay.list(bucket, list).await?;
-        for listed in page.entries {
-            let Listed::Entry(entry) = listed else { continue };
-            let Some(open) = open(gateway, listing, &entry.key).await? else { continue };
-            let version = &open.head.version;
-            let name = entry.key.get(above..).unwrap_or(&entry.key).trim_start_matches('/');
-            send(to, zip.begin(name, version.size, version.modified_ms)).await?;
-            let mut crc = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
-            let mut data = open.read(0..u64::MAX);
-            while let Some(piece) = data.next().await {
-                let piece = piece?;
-                crc.update(&piece);
-                let mut begin = 0;
-                for (frame, end) in zip.frames(piece.len()) {
-                    send(to, frame).await?;
-                    send(to, piece.slice(begin..end)).await?;
-                    begin = end;
-                }
-            }
-            send(to, zip.end(crc.finalize() as u32)).await?;
-        }
-        match page.next {
-            Some(next) => start = ListStart::Token(next),
-            None => break,
+    let mut archive = Archive { gateway, listing, above, zip: Zip::default(), to };
+    for name in names {
+        let key = format!("{prefix}{name}");
+        if is_folder(name) {
+            archive.add_folder(&key).await?;
+        } else {
+            archive.add_object(&key).await?;
         }
     }
-    Ok(send(to, zip.finish()).await?)
+    Ok(send(to, archive.zip.finish()).await?)
+}
+
+/// An archive that is being sent.
+struct Archive<'a> {
+    gateway: &'a Gateway,
+    listing: &'a Permit,
+    /// Bytes at the start of each key that are left out of its name.
+    above: usize,
+    zip: Zip,
+    to: &'a Sender<io::Result<Bytes>>,
+}
+
+impl Archive<'_> {
+    async fn add_folder(&mut self, prefix: &str) -> Result<(), Ended> {
+        let mut start = ListStart::Beginning;
+        loop {
+            let list = ListRequest { prefix: prefix.to_owned(), delimiter: None, start, max: MAX_LIST_PAGE };
+            self.listing.confirm(self.gateway).await.map_err(DomainError::from)?;
+            let page = self.gateway.overlay.list(self.listing.bucket(), list).await?;
+            for listed in page.entries {
+                if let Listed::Entry(entry) = listed {
+                    self.add_object(&entry.key).await?;
+                }
+            }
+            match page.next {
+                Some(next) => start = ListStart::Token(next),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    async fn add_object(&mut self, key: &str) -> Result<(), Ended> {
+        let Some(open) = open(self.gateway, self.listing, key).await? else { return Ok(()) };
+        let version = &open.head.version;
+        let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
+        send(self.to, self.zip.begin(name, version.size, version.modified_ms)).await?;
+        let mut crc = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
+        let mut data = open.read(0..u64::MAX);
+        while let Some(piece) = data.next().await {
+            let piece = piece?;
+            crc.update(&piece);
+            let mut begin = 0;
+            for (frame, end) in self.zip.frames(piece.len()) {
+                send(self.to, frame).await?;
+                send(self.to, piece.slice(begin..end)).await?;
+                begin = end;
+            }
+        }
+        Ok(send(self.to, self.zip.end(crc.finalize() as u32)).await?)
+    }
 }

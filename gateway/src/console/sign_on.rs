@@ -142,7 +142,7 @@ impl SignOn {
 /// began elsewhere.
 pub(super) fn back(cookie: HeaderValue) -> Answer {
     let page = "<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url=./\"><title>Hayloft</title>\
-        <a href=\"./\">Go on to Hayloft</a>";
+        <a href=\"./\">Continue to Hayloft</a>";
     let mut response = Response::new(ResponseBody::from(page));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));

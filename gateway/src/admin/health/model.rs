@@ -69,6 +69,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         partitions_all_ok: tally.with_every_copy,
         summary: summary(&tally, redundancy, facts.lost_blocks()),
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
+        manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
         warnings: warnings(facts, &states),
         redundancy,

@@ -20,13 +20,25 @@ const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 
 const FREE_SPACE: &str = "Delete data, add a disk or a node, or reduce this node's capacity in the layout.";
 
+const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
+const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
+const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
+const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
+const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
+const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
+const NODE_STATES: &str = "monitoring.md#read-the-status";
+const CLOCKS: &str = "networking.md#clocks";
+const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
+
 pub(super) struct Problem {
     pub(super) what: String,
     pub(super) advice: String,
+    /// The section of the manual that covers it.
+    pub(super) manual: &'static str,
 }
 
-fn problem(what: String, advice: impl Into<String>) -> Problem {
-    Problem { what, advice: advice.into() }
+fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
+    Problem { what, advice: advice.into(), manual }
 }
 
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
@@ -44,7 +56,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
 fn lost_blocks(count: u64) -> Option<Problem> {
     (count > 0).then(|| {
         problem(
-            "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
+ UNREADABLE_OBJECT, "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
             format!(
                 "Blocks: at least {count}. Mount any disk that is missing. `hayloft block list-errors` lists them, `hayloft block \
                  info` names their objects, and `hayloft block purge` gives them up."
@@ -86,7 +98,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
     };
     let cause = links.first().map(|link| format!(" Last dial error ({address}): {}.", link.error));
-    Some(problem(what, advice.to_owned() + &cause.unwrap_or_default()))
+    let manual = if state == NodeState::Unreachable { NODE_UNREACHABLE } else { NODE_DOWN };
+    Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
 }
 
 fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
@@ -99,6 +112,7 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
     Some(problem(
+        NODE_STATES,
         format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
         format!("Do not stop another node until this is over. {left}"),
     ))
@@ -110,11 +124,12 @@ fn disks(name: &str, report: &NodeReport) -> Vec<Problem> {
         let subject = format!("Disk {} on {name}", disk.path);
         if disk.healthy {
             let low = low_space(disk.available, disk.total);
-            found.extend(low.map(|low| problem(format!("{subject} {low}."), FREE_SPACE)));
+            found.extend(low.map(|low| problem(DISK_FULL, format!("{subject} {low}."), FREE_SPACE)));
         } else if disk.health.starts_with("full") {
-            found.push(problem(format!("{subject} is full."), FREE_SPACE));
+            found.push(problem(DISK_FULL, format!("{subject} is full."), FREE_SPACE));
         } else {
             found.push(problem(
+                DISK_FAILED,
                 format!("{subject} takes no writes ({}).", disk.health),
                 "Check that it is mounted and working, or replace it, then restart the node. Lost blocks are \
                  fetched from the other copies.",
@@ -124,11 +139,13 @@ fn disks(name: &str, report: &NodeReport) -> Vec<Problem> {
     let subject = format!("The metadata disk on {name}");
     if let Some(low) = low_space(report.status.metadata.0, report.status.metadata.1) {
         found.push(problem(
+            DISK_FULL,
             format!("{subject} {low}."),
             "Free space on it: the node cannot write without it.",
         ));
     } else if !report.metadata_writable {
         found.push(problem(
+            METADATA_FAILED,
             format!("{subject} takes no writes."),
             "See the node's log, check the disk, then restart the node.",
         ));
@@ -150,7 +167,7 @@ fn clock(name: &str, ahead_ms: i64) -> Option<Problem> {
     let side = if ahead_ms > 0 { "ahead" } else { "behind" };
     (offset > MAX_CLOCK_OFFSET).then(|| {
         let what = format!("Storage node {name}: its clock is {} {side}.", human_duration(offset));
-        problem(what, "Run a time service on it, such as systemd-timesyncd or chrony.")
+        problem(CLOCKS, what, "Run a time service on it, such as systemd-timesyncd or chrony.")
     })
 }
 
@@ -162,7 +179,7 @@ fn certificate(secs_left: i64) -> Option<Problem> {
         }
         Ok(_) => return None,
     };
-    Some(problem(what, "Renew it. The gateway reloads the files by itself."))
+    Some(problem(CERTIFICATES, what, "Renew it. The gateway reloads the files by itself."))
 }
 
 #[cfg(test)]

@@ -144,10 +144,35 @@ fn a_few_blocks_to_fetch_are_normal_and_a_backlog_is_not() {
 }
 
 #[test]
+fn a_link_between_zones_has_the_shortest_round_trip_of_its_open_connections() {
+    let mut facts = cluster(&[0, 1, 1, 2, 3], 3);
+    let link = |to, connected, micros| PeerLink {
+        id: id(to),
+        connected,
+        dial_error: None,
+        inbound_only: false,
+        rtt_micros: Some(micros),
+    };
+    report(&mut facts, 0).peers = vec![link(1, true, 30_000), link(2, false, 1), link(3, false, 5)];
+    report(&mut facts, 2).peers = vec![link(0, true, 12_500), link(1, true, 100)];
+    let links = zone_links(&facts);
+    let found: Vec<_> = links.iter().map(|link| (link.zones.join("-"), link.is_up, link.rtt_ms)).collect();
+    assert_eq!(found.len(), 6);
+    assert_eq!(found[0], ("z0-z1".to_owned(), Some(true), Some(12.5)));
+    assert_eq!(found[1], ("z0-z2".to_owned(), Some(false), None));
+    assert_eq!(found[5], ("z2-z3".to_owned(), None, None), "neither end reports its connections");
+}
+
+#[test]
 fn one_way_reachability_is_described_alike_from_both_sides() {
     let mut inside = cluster(&[0, 1, 2], 3);
-    let link =
-        PeerLink { id: id(2), connected: false, dial_error: Some("timed out".into()), inbound_only: true };
+    let link = PeerLink {
+        id: id(2),
+        connected: false,
+        dial_error: Some("timed out".into()),
+        inbound_only: true,
+        rtt_micros: None,
+    };
     report(&mut inside, 0).peers.push(link);
     let mut outside = inside.clone();
     stop(&mut outside, 2);

@@ -1,0 +1,26 @@
+//! The links between zones, from what each storage node reports about its connections.
+
+use super::facts::Facts;
+use hayloft_proto::admin::ZoneLink;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One link for each pair of zones. A busy node answers pings late, so the shortest round trip is the best estimate of the network's.
+pub(crate) fn zone_links(facts: &Facts) -> Vec<ZoneLink> {
+    let zones: BTreeSet<&str> = facts.nodes.keys().filter_map(|id| facts.zone(*id)).collect();
+    let pairs = zones.iter().flat_map(|a| zones.iter().filter(move |b| a < *b).map(move |b| [*a, *b]));
+    let unknown = |pair: [&str; 2]| ZoneLink { zones: pair.map(str::to_owned), is_up: None, rtt_ms: None };
+    let mut links: BTreeMap<[&str; 2], ZoneLink> = pairs.map(|pair| (pair, unknown(pair))).collect();
+    for (id, node) in &facts.nodes {
+        let (Some(from), Some(report)) = (facts.zone(*id), node.current()) else { continue };
+        for peer in &report.peers {
+            let pair = facts.zone(peer.id).map(|to| [from.min(to), from.max(to)]);
+            let Some(link) = pair.and_then(|pair| links.get_mut(&pair)) else { continue };
+            link.is_up = link.is_up.max(Some(peer.connected));
+            if let Some(micros) = peer.rtt_micros.filter(|_| peer.connected) {
+                let millis = micros as f64 / 1000.0;
+                link.rtt_ms = Some(link.rtt_ms.map_or(millis, |other| other.min(millis)));
+            }
+        }
+    }
+    links.into_values().collect()
+}

@@ -1,0 +1,131 @@
+//! Routes a request: pages and sign-in need no session, everything else does.
+
+use super::answer::{Answer, Denied, answer};
+use super::forward::KEY_IN_QUERY;
+use super::user::{User, caller, is_own};
+use super::{Console, MARK, pages};
+use crate::admin::Holder;
+use crate::http::body::RequestBody;
+use crate::http::observe::{Endpoint, Traffic};
+use crate::http::query::Query;
+use crate::http::server::{Handler, Refusal, RequestInfo};
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, StatusCode, header};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
+impl Console {
+    async fn route(&self, request: Request<RequestBody>, info: &RequestInfo) -> Result<Answer, Denied> {
+        let path = request.uri().path().to_owned();
+        let reads = [Method::GET, Method::HEAD].contains(request.method());
+        if let Some(page) = pages::find(&path, request.headers()).filter(|_| reads) {
+            return Ok(page);
+        }
+        if !reads && !request.headers().contains_key(&MARK) {
+            return Err(Denied::new(StatusCode::FORBIDDEN, "the request lacks the header x-hayloft-console"));
+        }
+        match (request.method(), path.as_str()) {
+            (&Method::POST, "/session") => return self.sign_in(request, info).await,
+            (&Method::DELETE, "/session") => return self.sign_out(request.headers()).await,
+            (&Method::GET, "/sign-in") => {
+                return self.sign_on()?.begin(&request.into_parts().0, info.tls).await;
+            }
+            (&Method::GET, "/signed-in") => return self.signed_on(&request.into_parts().0, info).await,
+            _ => {}
+        }
+        let user = match self.user(request.headers()).await? {
+            Some((user, seal)) if !self.is_signed_out(&seal, &path, reads).await? => Some(user),
+            _ => None,
+        };
+        if path == "/session" {
+            let (parts, _) = request.into_parts();
+            return Ok(answer(StatusCode::OK, &self.describe(user.as_ref(), &parts, info)));
+        }
+        let user = user.ok_or_else(|| Denied::new(StatusCode::UNAUTHORIZED, "sign in first"))?;
+        if let Some(name) = path.strip_prefix("/api/") {
+            let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
+            let holder = match user {
+                User::Operator(holder) => holder,
+                User::Key(key) if is_own(&key, name, &query) => Holder::Master,
+                User::Key(_) => {
+                    return Err(Denied::new(
+                        StatusCode::FORBIDDEN,
+                        "this needs an admin token: an access key can only see itself and the buckets it owns",
+                    ));
+                }
+            };
+            return Ok(self.admin.answer_to(holder, &format!("/v2/{name}"), request).await);
+        }
+        let caller = caller(&user)?;
+        if path.starts_with("/s3/") || path.starts_with(KEY_IN_QUERY) {
+            return self.forward_s3(caller, request, info).await;
+        }
+        if path.starts_with("/k2v/") {
+            return self.forward_k2v(caller, request, info).await;
+        }
+        match (request.method(), path.as_str()) {
+            (&Method::POST, "/share") => self.share(&user, request, info).await,
+            (&Method::GET, "/archive") => self.archive(caller, &request.into_parts().0, info).await,
+            (&Method::GET, "/traffic") => {
+                let Traffic { requests, failures, received, sent } = &*self.traffic;
+                let [requests, failures, received, sent] =
+                    [requests, failures, received, sent].map(|count| count.load(Ordering::Relaxed));
+                let now_ms = self.env.now().as_millis() as u64;
+                let traffic = json!({"atMs": now_ms, "requests": requests, "failures": failures, "received": received, "sent": sent});
+                Ok(answer(StatusCode::OK, &traffic))
+            }
+            _ => Err(Denied::new(StatusCode::NOT_FOUND, format!("{path} was not found"))),
+        }
+    }
+
+    /// The response to `GET /session`.
+    fn describe(&self, user: Option<&User>, request: &Parts, info: &RequestInfo) -> Value {
+        let is_loopback =
+            info.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback());
+        let mut about = json!({
+            "signedIn": user.is_some(),
+            "singleSignOn": self.sign_on.is_some(),
+            "isPrivate": info.tls || is_loopback,
+        });
+        let Some(user) = user else { return about };
+        let (name, key) = match user {
+            User::Operator(holder) => (holder.name(), None),
+            User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone())),
+        };
+        about["name"] = name.into();
+        about["accessKeyId"] = key.into();
+        about["mayBrowse"] = caller(user).is_ok().into();
+        for (name, endpoint) in self.endpoints.describe(request, info.tls) {
+            about[name] = endpoint;
+        }
+        about["version"] = env!("CARGO_PKG_VERSION").into();
+        about
+    }
+}
+
+impl Handler for Console {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> BoxFuture<'_, Answer> {
+        Box::pin(async move {
+            let done = self.route(request, &info).await;
+            let mut response =
+                done.unwrap_or_else(|denied| answer(denied.status, &json!({"message": denied.message})));
+            response.headers_mut().insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+            if response.extensions().get::<Endpoint>().is_none() {
+                response.extensions_mut().insert(Endpoint("Console"));
+            }
+            response
+        })
+    }
+
+    fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> Answer {
+        let (status, message) = match why {
+            Refusal::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "too many requests at once"),
+            Refusal::HeadersTooLarge => {
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the headers are too large")
+            }
+        };
+        answer(status, &json!({ "message": message }))
+    }
+}
