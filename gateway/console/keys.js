@@ -1,102 +1,130 @@
-// Access keys: who may use which buckets.
+// The list of access keys, and creating and importing one.
 
-import { rightsText, tags } from "./access.js";
-import { act, read } from "./api.js";
-import { ask, button, copyable, h, say, show, table } from "./dom.js";
-import { moment } from "./format.js";
-import { clientSettings } from "./clients.js";
+import { Refused, act, read } from "./api.js";
+import { h, replace } from "./dom.js";
+import { expiryChange, expiryField, expiryText } from "./expiry.js";
+import { count, moment } from "./format.js";
+import { bucketName, bucketOptions, keyAddress, showCredentials, showKey } from "./key.js";
+import { ask, badge, button, empty, pageHeader, searchBox, table } from "./ui.js";
+
+/** Buckets named in a row; the rest are counted. */
+const NAMED_BUCKETS = 3;
+const PAGE_SIZE = 100;
+
+/** @typedef {Omit<Api.KeyInfo, "buckets" | "permissions"> & {buckets?: Api.KeyBucket[]}} ListedKey */
 
 /**
- * @param {import("./app.js").Session} session
- * @param {any} key
+ * The keys by name. A token whose scope only has `ListKeys` gets them without their buckets.
+ * @returns {Promise<ListedKey[]>}
  */
-function showSettings(session, key) {
-  const bucket = key.buckets[0]?.globalAliases[0] ?? "BUCKET";
-  const settings = clientSettings(session.s3, key.accessKeyId, key.secretAccessKey, bucket);
-  show(
-    `Key ${key.name || key.accessKeyId}`,
-    h("dl", {}, h("dt", {}, "Access key id"), h("dd", {}, h("code", {}, key.accessKeyId)), h("dt", {}, "Secret access key"), h("dd", {}, h("code", {}, key.secretAccessKey))),
-    h("h3", {}, "Settings for"),
-    settings.map(([name, text], i) => h("details", { open: i === 0 }, h("summary", {}, name), copyable(text, `settings for ${name}`))),
-  );
+async function listKeys() {
+  const keys = await read("ListKeysInfo").catch(async (error) => {
+    if (!(error instanceof Refused && error.status === 403)) throw error;
+    return (await read("ListKeys")).map((key) => ({ ...key, accessKeyId: key.id }));
+  });
+  return keys.sort((a, b) => a.name.localeCompare(b.name));
+}
+
+/** @param {Api.KeyBucket[] | undefined} buckets */
+function bucketsCell(buckets) {
+  if (!buckets?.length) return h("span", { class: "soft" }, buckets ? "None granted" : "Unknown");
+  const names = buckets.map(bucketName).sort();
+  const more = names.length - NAMED_BUCKETS;
+  const named = names.slice(0, NAMED_BUCKETS).map((name) => badge(name, "", "bucket"));
+  return h("span", { class: "chips" }, named, more > 0 && h("small", {}, `and ${more} more`));
+}
+
+/** @param {ListedKey} key */
+function row(key) {
+  const link = h("a", { href: keyAddress(key.accessKeyId) }, key.name || "Unnamed key");
+  const id = h("small", {}, h("code", {}, key.accessKeyId));
+  return [[link, id], bucketsCell(key.buckets), moment(key.created), expiryText(key)];
 }
 
 /**
  * @param {import("./app.js").Session} session
- * @param {string} id
- * @param {() => unknown} changed
+ * @param {() => Promise<void>} reload
  */
-async function details(session, id, changed) {
-  const key = await read("GetKeyInfo", { id, access: "true" });
-  /** @type {any[]} */
-  const buckets = key.access;
-  const rows = buckets.map((bucket) => {
-    const given = key.buckets.find((/** @type {{id: string}} */ other) => other.id === bucket.id);
-    const name = bucket.globalAliases[0] ?? given?.localAliases[0] ?? bucket.id;
-    return [[h("a", { href: `#/settings/${bucket.id}`, onclick: () => dialog.close() }, name), " ", ...tags(bucket.properties)], rightsText(given?.permissions), bucket.summary];
+async function createKey(session, reload) {
+  // A token may be allowed to create keys, but not to list buckets.
+  const buckets = await bucketOptions().catch(() => []);
+  /** @type {import("./ui.js").Field[]} */
+  const fields = [
+    { name: "name", label: "Name", required: true, hint: "The person or program that will use it." },
+    {
+      name: "bucket",
+      label: "Grant read and write access to",
+      options: [["", "No bucket yet"], ...buckets],
+      hint: "You can change its access later.",
+    },
+    expiryField(),
+  ];
+  /** @type {Api.KeyInfo | undefined} */
+  let key;
+  ask({ title: "New access key", fields, action: "Create key" }, async ({ name, bucket, expiration }) => {
+    // If only the grant failed, submitting again must not create a second key.
+    key ??= await act("CreateKey", { name, ...expiryChange(expiration) });
+    if (bucket) {
+      const permissions = { read: true, write: true };
+      await act("AllowBucketKey", { bucketId: bucket, accessKeyId: key.accessKeyId, permissions });
+    }
+    await reload();
+    showCredentials(session, key, buckets.find(([id]) => id === bucket)?.[1]);
   });
-  const secret = async () => showSettings(session, await read("GetKeyInfo", { id, showSecretKey: "true" }));
-  const close = async () => {
-    dialog.close();
-    await changed();
-  };
-  const rename = () => ask({
-    title: "Change the key",
-    fields: [
-      { name: "name", label: "Name", value: key.name },
-      { name: "expiration", label: "Ends on", type: "date", value: key.expiration?.slice(0, 10) ?? "", hint: "Empty: never." },
-      { name: "create", label: "May make buckets", type: "checkbox", checked: key.permissions.createBucket },
-    ],
-    action: "Save",
-  }, async ({ name, expiration, create }) => {
-    const end = expiration ? { expiration: `${expiration}T00:00:00Z` } : { neverExpires: true };
-    const flag = create ? { allow: { createBucket: true } } : { deny: { createBucket: true } };
-    await act("UpdateKey", { name, ...end, ...flag }, { id });
-    await close();
+}
+
+function importKey() {
+  /** @type {import("./ui.js").Field[]} */
+  const fields = [
+    { name: "name", label: "Name", required: true },
+    { name: "id", label: "Access key ID", required: true },
+    { name: "secret", label: "Secret access key", required: true },
+  ];
+  const text = "Clients of another S3 store can keep their credentials when they move here.";
+  ask({ title: "Import an access key", text, fields, action: "Import key" }, async ({ name, id = "", secret = "" }) => {
+    const key = await act("ImportKey", { name, accessKeyId: id.trim(), secretAccessKey: secret.trim() });
+    location.hash = keyAddress(key.accessKeyId);
   });
-  const drop = () => ask({ title: `Delete the key ${key.name || id}?`, text: "Programs that use it stop at once. Links that it signed end.", action: "Delete it", kind: "danger" }, async () => {
-    await act("DeleteKey", undefined, { id });
-    say("The key is deleted.");
-    await close();
-  });
-  const dialog = show(
-    key.name || id,
-    h("dl", {}, h("dt", {}, "Id"), h("dd", {}, h("code", {}, id)), h("dt", {}, "Ends"), h("dd", {}, key.expiration ? moment(key.expiration) : "never"), h("dt", {}, "May make buckets"), h("dd", {}, key.permissions.createBucket ? "yes" : "no")),
-    rows.length ? table("Buckets", ["Bucket", "Key rights", "Effective access"], rows) : h("p", {}, "Access: no buckets. Grant access in a bucket's settings."),
-    h("div", { class: "row" }, button("Secret and settings for programs", secret, "main"), button("Change", rename), button("Delete", drop, "danger")),
-  );
 }
 
 /** @type {import("./app.js").Page} */
-export async function showKeys(place, session) {
-  const list = h("div");
-  const reload = async () => {
-    /** @type {any[]} */
-    const keys = await read("ListKeys");
-    const rows = keys.map((key) => {
-      const open = button(key.name || "(no name)", () => details(session, key.id, reload), "link");
-      return [open, h("code", {}, key.id), moment(key.created), key.expired ? h("span", { class: "bad" }, "has ended") : key.expiration ? moment(key.expiration) : "never"];
-    });
-    list.replaceChildren(rows.length ? table("Access keys", ["Name", "Id", "Made", "Ends"], rows) : h("p", {}, "There are no keys yet."));
+export async function showKeys(place, session, [id]) {
+  if (id) return showKey(place, session, id);
+  let keys = await listKeys();
+  let wanted = "";
+  let limit = PAGE_SIZE;
+  const list = h("div", { class: "stack" });
+  const total = h("span", { class: "soft", role: "status" });
+  const create = () => createKey(session, reload);
+  const showMore = () => {
+    limit += PAGE_SIZE;
+    draw();
   };
-  const create = () => ask({
-    title: "New access key",
-    fields: [
-      { name: "name", label: "Name", required: true, hint: "For whom, or for which program." },
-      { name: "expiration", label: "Ends on", type: "date", hint: "Empty: never." },
-      { name: "bucket", label: "May read and write the bucket", hint: "Its name; empty: none yet." },
-    ],
-    action: "Make it",
-  }, async ({ name, expiration, bucket = "" }) => {
-    const found = bucket.trim() ? await read("GetBucketInfo", { globalAlias: bucket.trim() }) : null;
-    const key = await act("CreateKey", { name, ...(expiration ? { expiration: `${expiration}T00:00:00Z` } : {}) });
-    if (found) {
-      await act("AllowBucketKey", { bucketId: found.id, accessKeyId: key.accessKeyId, permissions: { read: true, write: true, owner: false } });
-      key.buckets = [{ globalAliases: [bucket.trim()] }];
-    }
-    await reload();
-    showSettings(session, key);
+  function draw() {
+    /** @param {ListedKey} key */
+    const texts = (key) => [key.name, key.accessKeyId, ...(key.buckets ?? []).map(bucketName)];
+    const found = keys.filter((key) => texts(key).some((text) => text.toLowerCase().includes(wanted)));
+    total.textContent = count(found.length, "key");
+    const nothing = keys.length
+      ? empty("search", "No matching keys", "The search covers names, IDs and buckets.")
+      : empty("key", "No access keys yet", "Create a key for each person or program that uses your buckets.");
+    const rows = found.slice(0, limit).map(row);
+    replace(
+      list,
+      rows.length ? table("Access keys", ["Key", "Buckets", "~Created", "Expires"], rows) : nothing,
+      found.length > limit && button("Show more", showMore),
+    );
+  }
+  async function reload() {
+    keys = await listKeys();
+    draw();
+  }
+  const search = searchBox("Search keys", (text) => {
+    wanted = text.trim().toLowerCase();
+    draw();
   });
-  await reload();
-  place.append(h("div", { class: "row" }, h("h1", {}, "Access keys"), button("New key", create, "main")), list);
+  draw();
+  const actions = [button("Import key", importKey), button("New key", create, "main", { icon: "plus" })];
+  const text = "S3 and K2V clients sign their requests with an access key.";
+  place.append(pageHeader("Access keys", { text, actions }), h("div", { class: "toolbar" }, search, total), list);
 }

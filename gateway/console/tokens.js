@@ -1,56 +1,157 @@
-// Admin tokens: credentials for the admin API and this console.
+// Admin tokens: credentials for the admin API, the command line and this console.
 
 import { act, read } from "./api.js";
-import { ask, button, copyable, h, say, show, table } from "./dom.js";
+import { h, replace } from "./dom.js";
+import { expiryChange, expiryField, expiryText } from "./expiry.js";
 import { moment } from "./format.js";
+import {
+  ask,
+  badge,
+  button,
+  choices,
+  copyable,
+  iconButton,
+  input,
+  manualLink,
+  notice,
+  pageHeader,
+  say,
+  show,
+  table,
+} from "./ui.js";
 
-/** @typedef {{id?: string, name: string, created?: string, expiration?: string, expired: boolean, scope: string[]}} Token */
+/** Scopes named in a row; the rest are counted. */
+const NAMED_SCOPES = 4;
+/** The gateway appends this to the names of `admin_token` and `metrics_token`. */
+const CONFIGURED = " (from the configuration file)";
+
+/** @type {(keyof Api.Endpoints["get"] | keyof Api.Endpoints["post"] | "Metrics")[]} */
+const MONITORING = [
+  "Metrics",
+  "GetClusterHealth",
+  "GetClusterStatus",
+  "GetClusterStatistics",
+  "GetClusterTopology",
+  "GetClusterTraffic",
+  "GetClusterLayout",
+  "GetClusterLayoutHistory",
+  "GetNodeInfo",
+  "ListWorkers",
+  "ListBlockErrors",
+  "ListEvents",
+];
+
+/** @type {Parameters<typeof choices>[2]} */
+const PRESETS = [
+  { value: "all", title: "Full access", text: "Everything, including objects and secret keys.", icon: "shield" },
+  { value: "monitoring", title: "Monitoring", text: "Reads health, metrics and events. Changes nothing.", icon: "eye" },
+  { value: "custom", title: "Custom", text: "Only the endpoints that you list.", icon: "list" },
+];
+
+/** @param {string} text */
+function parseScope(text) {
+  const scope = text.split(/[\s,]+/).filter(Boolean);
+  if (!scope.length) throw new Error("The scope is empty. List at least one endpoint.");
+  return scope;
+}
+
+/** @param {string[]} [scope] */
+function scopeField(scope = []) {
+  const hint = "Endpoints of the admin API separated by commas, such as ListBuckets, Metrics. * is everything.";
+  return input({ name: "scope", label: "Scope", value: scope.join(", "), hint });
+}
+
+/** @param {string[]} scope */
+function scopeCell(scope) {
+  if (scope.includes("*")) return badge("Full access", "info", "shield");
+  if (scope.length === MONITORING.length && MONITORING.every((name) => scope.includes(name))) {
+    return badge("Monitoring", "", "eye");
+  }
+  const more = scope.length - NAMED_SCOPES;
+  const named = scope.slice(0, NAMED_SCOPES).map((name) => badge(name));
+  return h("span", { class: "chips", title: scope.join(", ") }, named, more > 0 && h("small", {}, `and ${more} more`));
+}
+
+/** @param {() => Promise<void>} reload */
+function createToken(reload) {
+  const presets = choices("preset", "Access", PRESETS);
+  const custom = scopeField();
+  custom.hidden = true;
+  presets.addEventListener("change", () => (custom.hidden = !presets.querySelector('[value="custom"]:checked')));
+  const nameField = { name: "name", label: "Name", required: true, hint: "It appears in the event log." };
+  const question = {
+    title: "New admin token",
+    fields: [nameField, presets, custom, expiryField()],
+    action: "Create token",
+  };
+  ask(question, async ({ name, preset, scope: listed = "", expiration }) => {
+    const scope = preset === "custom" ? parseScope(listed) : preset === "monitoring" ? MONITORING : ["*"];
+    const token = await act("CreateAdminToken", { name, scope, ...expiryChange(expiration) });
+    show(
+      `Token ${token.name}`,
+      notice("warn", "Save this secret now. It cannot be shown again, because the cluster stores only its hash."),
+      copyable(token.secretToken ?? "", "the secret"),
+    );
+    await reload();
+  });
+}
+
+/**
+ * @param {Api.AdminToken} token
+ * @param {string} id
+ * @param {() => Promise<void>} reload
+ */
+function actions(token, id, reload) {
+  const label = token.name || id;
+  const edit = () => {
+    const fields = [{ name: "name", label: "Name", value: token.name }, scopeField(token.scope), expiryField(token)];
+    ask({ title: "Edit admin token", fields, action: "Save" }, async ({ name, scope = "", expiration }) => {
+      await act("UpdateAdminToken", { name, scope: parseScope(scope), ...expiryChange(expiration, token) }, { id });
+      await reload();
+    });
+  };
+  const remove = () => {
+    const text = "Programs and console sessions that use it lose access at once.";
+    ask({ title: `Delete the token ${label}?`, text, action: "Delete token", kind: "danger" }, async () => {
+      await act("DeleteAdminToken", undefined, { id });
+      say("Token deleted.");
+      await reload();
+    });
+  };
+  return h(
+    "div",
+    { class: "row" },
+    iconButton("edit", `Edit ${label}`, edit),
+    iconButton("trash", `Delete ${label}`, remove),
+  );
+}
 
 /** @type {import("./app.js").Page} */
 export async function showTokens(place) {
   const list = h("div");
-  /** @param {Token} token */
-  const remove = ({ id = "", name }) => () => ask({
-    title: `Delete the token ${name || id}?`,
-    text: "Programs and console sessions that use it are refused from then on.",
-    action: "Delete",
-    kind: "danger",
-  }, async () => {
-    await act("DeleteAdminToken", undefined, { id });
-    say("Token deleted.");
-    await reload();
-  });
   const reload = async () => {
-    /** @type {Token[]} */
-    const tokens = await read("ListAdminTokens");
-    const rows = tokens.map((token) => [
-      token.name,
-      token.id ? h("code", {}, token.id) : "",
-      token.scope.includes("*") ? "everything" : token.scope.join(", "),
-      moment(token.created),
-      token.expired ? h("span", { class: "bad" }, "expired") : token.expiration ? moment(token.expiration) : "never",
-      token.id ? button("Delete", remove(token), "quiet", { "aria-label": `Delete ${token.name} (${token.id})` }) : "",
+    const rows = (await read("ListAdminTokens")).map((token) => [
+      [
+        h("span", { class: "name" }, token.id ? token.name : token.name.replace(CONFIGURED, "")),
+        h("small", {}, token.id ? h("code", {}, token.id) : "From the configuration file"),
+      ],
+      scopeCell(token.scope),
+      moment(token.created) || h("span", { class: "soft" }, "Unknown"),
+      expiryText(token),
+      token.id && actions(token, token.id, reload),
     ]);
-    list.replaceChildren(table("Admin tokens", ["Name", "Id", "Scope", "Created", "Expires", ""], rows));
+    replace(list, table("Admin tokens", ["Token", "Scope", "~Created", "Expires", ""], rows));
   };
-  const create = () => ask({
-    title: "New admin token",
-    fields: [
-      { name: "name", label: "Name", required: true, hint: "It appears in the event log." },
-      { name: "scope", label: "Scope", value: "*", required: true, hint: "Endpoints of the admin API, separated by commas, such as GetClusterHealth, Metrics. * is everything." },
-      { name: "expiration", label: "Expires on", type: "date", hint: "Empty: never." },
-    ],
-    action: "Create",
-  }, async ({ name, scope = "", expiration }) => {
-    const expiry = expiration ? { expiration: `${expiration}T00:00:00Z` } : {};
-    const token = await act("CreateAdminToken", { name, scope: scope.split(/[\s,]+/).filter(Boolean), ...expiry });
-    show(`Token ${token.name}`, h("p", {}, "Save this secret now; it is not shown again."), copyable(token.secretToken, "the secret"));
-    await reload();
-  });
   await reload();
+  const text = [
+    "Credentials for the admin API, the command line and this console. ",
+    manualLink("admin-api#token-scopes"),
+  ];
+  const create = button("New token", () => createToken(reload), "main", { icon: "plus" });
+  const rotate = manualLink("security#rotate-the-admin-token", "Rotate the admin token");
   place.append(
-    h("div", { class: "row" }, h("h1", {}, "Admin tokens"), button("New token", create, "main")),
-    h("p", { class: "soft" }, "A token from the configuration file is changed in that file, on each gateway."),
+    pageHeader("Admin tokens", { text, actions: create }),
     list,
+    h("p", { class: "soft" }, "A token from the configuration file is changed in that file, on each gateway. ", rotate),
   );
 }
