@@ -107,6 +107,7 @@ async function route() {
   }
   replace(main, loading());
   main.focus({ preventScroll: true });
+  scrollTo(0, 0);
   try {
     const path = segments.map(decodeURIComponent);
     document.title = `${path.findLast(Boolean) ?? page.title} – Hayloft`;

@@ -46,7 +46,13 @@ function showBanner(tone, title, text, ...links) {
   if (!isWatching) return;
   update(
     banner,
-    h("div", { class: `banner ${tone}` }, icon(tone), h("span", {}, h("strong", {}, `${title}. `), text), links),
+    h(
+      "div",
+      { class: `banner ${tone}` },
+      icon(tone),
+      h("span", {}, h("strong", {}, `${title}. `), text),
+      h("div", { class: "row" }, links),
+    ),
   );
 }
 
@@ -57,9 +63,9 @@ function report(health) {
   if (needsLayout) showBanner(tone, title, summary, h("a", { href: "#/layout" }, "Create the layout"));
   else if (tone === "good" && !problems.length) update(banner);
   else {
-    const more = problems.length > 1 ? ` (${problems.length - 1} more)` : "";
     const details = h("a", { href: "#/" }, "Details");
-    const text = `${problems[0] ?? summary}${more}`;
+    // One problem is named. For several, the summary of a cluster in trouble says more than the first of them.
+    const text = problems.length === 1 || tone === "good" ? (problems[0] ?? summary) : summary;
     showBanner(
       tone === "bad" ? tone : "warn",
       tone === "good" ? "Needs attention" : title,

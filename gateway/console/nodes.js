@@ -65,7 +65,12 @@ function zoneState(nodes, gateways) {
  */
 export function zonesOf(all, health, allGateways) {
   const nameOf = namesOf(all);
-  const named = all.map((node) => ({ ...node, name: nameOf(node.id), state: stateOf(node, health) }));
+  const named = all.map((node) => ({
+    ...node,
+    disks: node.disks?.toSorted((a, b) => a.path.localeCompare(b.path)),
+    name: nameOf(node.id),
+    state: stateOf(node, health),
+  }));
   named.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
   const names = new Set([...all.map((node) => node.role?.zone ?? ""), ...allGateways.map(({ zone }) => zone ?? "")]);
   return [...names]

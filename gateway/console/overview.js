@@ -2,8 +2,7 @@
 
 import { read } from "./api.js";
 import { h, update } from "./dom.js";
-import { eventText } from "./events.js";
-import { moment } from "./format.js";
+import { eventList } from "./events.js";
 import { readHealth } from "./health.js";
 import { icon } from "./icons.js";
 import { zonesOf } from "./nodes.js";
@@ -40,7 +39,7 @@ function zonesCard(health, status, topology) {
     h("span", {}, icon("node"), " Node"),
     h("span", {}, icon("disk"), " Disk"),
     h("span", {}, icon("gateway"), " Gateway"),
-    links.length > 0 && h("span", {}, icon("clock"), " Round trip"),
+    links.length > 0 && h("span", {}, h("i"), " Round-trip time"),
   );
   return card("Zones", { text, actions: key }, clusterMap(zonesOf(status.nodes, health, gateways), links));
 }
@@ -48,21 +47,10 @@ function zonesCard(health, status, topology) {
 /** @param {Api.EventList | Error} list */
 function eventsCard(list) {
   if (list instanceof Error) return card("Recent events", {}, unavailable(list));
-  const marks = {
-    problem: () => icon("warn", "warn"),
-    over: () => icon("good", "good"),
-    change: () => icon("edit", "soft"),
-    news: () => icon("info", "soft"),
-  };
-  const items = list.events.map((event) =>
-    h("li", {}, marks[event.kind](), h("span", { class: "grow" }, eventText(event)), h("small", {}, moment(event.at))),
-  );
   return card(
     "Recent events",
     { actions: h("a", { href: "#/events" }, "All events") },
-    items.length
-      ? h("ul", { class: "plain recent" }, items)
-      : h("p", { class: "soft" }, "No events in the last 30 days."),
+    list.events.length ? eventList(list.events) : h("p", { class: "soft" }, "No events in the last 30 days."),
   );
 }
 

@@ -91,7 +91,7 @@ def test_an_access_key_sees_its_buckets_only(home: Cluster, browser: Browser) ->
     page.get_by_label("Secret access key").fill("wrong")
     form = page.get_by_role("form", name="With an access key")
     form.get_by_role("button").click()
-    expect(form.get_by_role("alert")).to_contain_text("secret")
+    expect(form.get_by_role("alert")).to_contain_text("the secret is wrong")
     page.get_by_label("Secret access key").fill(home.s3["secret_key"])
     form.get_by_role("button").click()
     page.get_by_role("link", name="dev", exact=True).click()

@@ -57,5 +57,5 @@ export async function showManual(place, _session, path, query) {
   const wanted = blocks.find((block) => block.dataset.section === query.get("section"));
   wanted?.classList.add("wanted");
   // The router attaches the page before the next frame.
-  requestAnimationFrame(() => (wanted ? wanted.scrollIntoView() : scrollTo(0, 0)));
+  requestAnimationFrame(() => wanted?.scrollIntoView());
 }

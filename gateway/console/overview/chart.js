@@ -43,7 +43,8 @@ export function chart(title, format, floor) {
   const ticks = h("div", { class: "ticks", "aria-hidden": "true" });
   const drawing = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" });
   const cursor = h("i", { hidden: true });
-  const plot = h("div", { class: "plot", tabindex: "0", role: "img" }, drawing, cursor);
+  const blank = h("small", {}, "No data yet");
+  const plot = h("div", { class: "plot", tabindex: "0", role: "img" }, drawing, cursor, blank);
   /** @type {{times: string[], series: Series[], slots: number}} */
   let data = { times: [], series: [], slots: 2 };
   /** @type {number | null} */
@@ -101,6 +102,7 @@ export function chart(title, format, floor) {
         }),
       );
       drawing.replaceChildren(...paths);
+      blank.hidden = paths.length > 0;
       replace(
         axis,
         [format(top), format(top / 2), "0"].map((text) => h("span", {}, text)),

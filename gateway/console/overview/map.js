@@ -28,6 +28,27 @@ const CARD_CENTRES = {
     { x: 80, y: 78 },
   ],
 };
+/**
+ * The positions of the names in the ring. More zones lie on an ellipse.
+ * @type {Record<number, Point[]>}
+ */
+const RING_POINTS = {
+  2: [
+    { x: 16, y: 50 },
+    { x: 84, y: 50 },
+  ],
+  3: [
+    { x: 50, y: 12 },
+    { x: 16, y: 87 },
+    { x: 84, y: 87 },
+  ],
+  4: [
+    { x: 16, y: 10 },
+    { x: 84, y: 10 },
+    { x: 84, y: 90 },
+    { x: 16, y: 90 },
+  ],
+};
 /** With more zones, labels on the lines would overlap, so a table has the round-trip times. */
 const MAX_LABELLED_ZONES = 4;
 
@@ -88,15 +109,12 @@ function wires(zones, points, links) {
  * @param {Links} links
  */
 function ring(zones, links) {
-  const first = { 2: -0.25, 4: -0.125 }[zones.length] ?? 0;
-  const points = zones.map((_, i) => {
-    const angle = 2 * Math.PI * (first + i / zones.length);
-    const [radiusY, centreY] = zones.length === 3 ? [50, 62] : [zones.length === 4 ? 54 : 43, 50];
-    return {
-      x: 50 - (zones.length === 4 ? 46 : 38) * Math.sin(angle) * (zones.length === 2 ? 0.9 : 1),
-      y: centreY - radiusY * Math.cos(angle),
-    };
-  });
+  const points =
+    RING_POINTS[zones.length] ??
+    zones.map((_, i) => {
+      const angle = (2 * Math.PI * i) / zones.length;
+      return { x: 50 + 37 * Math.sin(angle), y: 50 - 44 * Math.cos(angle) };
+    });
   const names = zones.map(({ name, state }, i) =>
     h(
       "span",
@@ -105,7 +123,12 @@ function ring(zones, links) {
       h("span", {}, name),
     ),
   );
-  return h("div", { class: `ring of-${zones.length}` }, wires(zones, points, links), names);
+  return h(
+    "div",
+    { class: `ring of-${zones.length > MAX_LABELLED_ZONES ? "many" : zones.length}` },
+    wires(zones, points, links),
+    names,
+  );
 }
 
 /**

@@ -22,19 +22,15 @@ export function verdict(health) {
 export function problemList(health) {
   const { problems = [], advice = [] } = health;
   if (!problems.length) return null;
-  const items = problems.map((problem, i) =>
-    h(
+  const items = problems.map((problem, i) => {
+    const fix = h("p", { class: "soft" }, withCode(advice[i] ?? ""));
+    return h(
       "li",
       {},
-      h(
-        "div",
-        { class: "grow" },
-        h("strong", {}, withCode(problem)),
-        h("p", { class: "soft" }, withCode(advice[i] ?? "")),
-      ),
+      h("details", { class: "grow", open: i === 0 }, h("summary", {}, withCode(problem)), fix),
       helpLink(health, i),
-    ),
-  );
+    );
+  });
   return card("What to do now", {}, h("ul", { class: "plain problems" }, items));
 }
 
@@ -62,28 +58,26 @@ function figure(name, value, ...details) {
 export function figures({ redundancy, capacity, stored, storageNodes, storageNodesUp, status }) {
   const unit = (/** @type {string} */ text) => h("small", {}, ` ${text}`);
   const note = (/** @type {string} */ text) => h("small", {}, text);
-  const items = [];
-  if (redundancy) {
-    const { zoneFailuresTolerated: spare, zones, zonesUp, copies, replicationFactor } = redundancy;
-    const tone = status === "unavailable" ? "bad" : "warn";
-    const isShort = copies < replicationFactor;
-    items.push(
-      figure(
-        "Zones that can fail",
-        h("span", { class: isShort && !spare && tone }, spare),
-        note(`${zonesUp} of ${count(zones, "zone")} and ${storageNodesUp} of ${count(storageNodes, "node")} up`),
+  if (!redundancy) return null;
+  const { zoneFailuresTolerated: spare, zones, zonesUp, copies, replicationFactor } = redundancy;
+  const tone = status === "unavailable" ? "bad" : "warn";
+  const isShort = copies < replicationFactor;
+  const items = [
+    figure(
+      "Zones that can fail",
+      h("span", { class: isShort && !spare && tone }, spare),
+      note(`${zonesUp} of ${count(zones, "zone")} and ${storageNodesUp} of ${count(storageNodes, "node")} up`),
+    ),
+    figure(
+      "Copies serving",
+      [h("span", { class: isShort && tone }, copies), unit(`of ${replicationFactor}`)],
+      note(
+        isShort
+          ? `Some data has only ${copies} of its ${count(replicationFactor, "copy", "copies")}`
+          : "Every copy is online",
       ),
-      figure(
-        "Copies serving",
-        [h("span", { class: isShort && tone }, copies), unit(`of ${replicationFactor}`)],
-        note(
-          isShort
-            ? `Some data has only ${copies} of its ${count(replicationFactor, "copy", "copies")}`
-            : "Every copy is online",
-        ),
-      ),
-    );
-  }
+    ),
+  ];
   items.push(
     stored
       ? figure(
