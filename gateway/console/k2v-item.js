@@ -86,7 +86,7 @@ export function addItem(bucket, partitionKey, added) {
     { name: "sort", label: "Sort key", hint: "Identifies and orders the item within its partition." },
     editor.element,
   ];
-  ask({ title: "New item", fields, action: "Create item" }, async ({ partition = "", sort = "" }) => {
+  const dialog = ask({ title: "New item", fields, action: "Create item" }, async ({ partition = "", sort = "" }) => {
     const [address, value] = [{ bucket, partitionKey: partition, sortKey: sort }, editor.read()];
     const old = await readItem(address);
     if (exists(old)) throw new Error("An item with these keys already exists. Open it to edit its value.");
@@ -95,6 +95,7 @@ export function addItem(bucket, partitionKey, added) {
     say("Item created.");
     await added(partition);
   });
+  if (partitionKey !== undefined) dialog.querySelectorAll("input")[1]?.focus();
 }
 
 /**

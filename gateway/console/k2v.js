@@ -1,8 +1,9 @@
 // The K2V browser: `#/k2v` lists buckets, `#/k2v/BUCKET` partition keys, and `#/k2v/BUCKET/PARTITION` items.
 
-import { read } from "./api.js";
+import { Refused, read } from "./api.js";
 import { h, replace } from "./dom.js";
 import { count, size } from "./format.js";
+import { icon } from "./icons.js";
 import { exists, readIndex, readItem, readItems } from "./k2v-api.js";
 import { addItem, deleteItem, keyText, showItem } from "./k2v-item.js";
 import { asText, toHex } from "./k2v-value.js";
@@ -87,14 +88,14 @@ async function bucketNames({ accessKeyId }) {
  */
 async function contents(bucket) {
   const { entries, next } = await readIndex(bucket, { limit: PAGE_SIZE });
-  if (!entries.length) return h("span", { class: "soft" }, "No items");
+  if (!entries.length) return "No items";
   const items = count(
     entries.reduce((sum, partition) => sum + partition.entries, 0),
     "item",
   );
   const text =
     next === null ? `${items} in ${count(entries.length, "partition")}` : `More than ${PAGE_SIZE} partitions`;
-  return badge(text, "info");
+  return h("span", { class: "info" }, text);
 }
 
 /**
@@ -107,17 +108,21 @@ async function showBuckets(place, session) {
   const cells = new Map();
   // One count at a time, and only for buckets that are shown, so that many buckets cause no burst of requests.
   let queue = Promise.resolve();
+  let isClosed = false;
   /** @param {string} name */
   const cellOf = (name) => {
-    const cell = cells.get(name) ?? h("span");
+    const cell = cells.get(name) ?? h("small");
     cells.set(name, cell);
     queue = queue.then(async () => {
       if (cell.hasChildNodes() || !place.contains(cell) || isClosed) return;
-      cell.append(await contents(name).catch((error) => h("span", { class: "soft" }, messageOf(error))));
+      cell.append(
+        await contents(name).catch((error) =>
+          error instanceof Refused && error.status === 403 ? "No access" : messageOf(error),
+        ),
+      );
     });
     return cell;
   };
-  let isClosed = false;
   const list = pagedList(
     "Search buckets",
     async ({ prefix = "", start = "" }) => {
@@ -125,8 +130,10 @@ async function showBuckets(place, session) {
       return { entries: found.slice(0, PAGE_SIZE), next: found[PAGE_SIZE] ?? null };
     },
     (found) => {
-      const rows = found.map((name) => [h("a", { href: address(name) }, name), cellOf(name)]);
-      if (rows.length) return table("Buckets", ["Bucket", "Contents"], rows);
+      const tiles = found.map((name) =>
+        h("li", {}, h("a", { href: address(name) }, icon("bucket"), h("strong", {}, name), cellOf(name))),
+      );
+      if (tiles.length) return h("ul", { class: "plain k2v-buckets", "aria-label": "Buckets" }, tiles);
       return names.length
         ? empty("search", "No matching buckets")
         : empty("bucket", "No buckets", "K2V items are stored in buckets.");

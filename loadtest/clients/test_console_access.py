@@ -3,7 +3,7 @@
 import json
 
 from callers import document, http, rule, status
-from conftest import Cluster
+from conftest import Cluster, wait_for
 from console_browser import check_page, opened, signed_in, url
 from console_http import admin
 from k2v_http import K2V, b64
@@ -119,8 +119,9 @@ def test_k2v_items_are_listed_in_pages_and_shown_as_json_and_hex(home: Cluster, 
     k2v = K2V(home, "mail")
     values = {f"uid/{n:03}": b"x" for n in range(60)} | {"a.json": b'{"n":12345678901234567890}', "b.bin": b"\0\xff<b>"}
     k2v.insert_batch([{"pk": "..", "sk": key, "ct": None, "v": b64(value)} for key, value in values.items()])
+    wait_for(lambda: [partition["entries"] for partition in k2v.index().json["partitionKeys"]] == [62])
     page = opened(home, operator, "k2v")
-    expect(page.get_by_role("row", name="mail")).to_be_visible()
+    expect(page.get_by_role("link", name="mail")).to_contain_text("62 items in 1 partition")
     check_page(page)
     page.get_by_role("link", name="mail").click()
     page.get_by_role("link", name="..", exact=True).click()
