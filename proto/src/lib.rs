@@ -28,6 +28,7 @@ pub mod fanout;
 pub mod frame;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
+pub mod gateways;
 pub mod greet;
 mod greetings;
 mod handler;

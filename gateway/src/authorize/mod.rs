@@ -14,7 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::access::Answer;
-use crate::domain::{Bucket, DomainError, Gateway, Right, CallerAccess, VersionName};
+use crate::domain::{Bucket, CallerAccess, DomainError, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{Evaluation, Fact, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};

@@ -7,7 +7,7 @@
 use super::origin;
 use super::progress::{self, Progress};
 use crate::domain::{
-    Bucket, DomainError, Fetched, Gateway, VersioningMode, Lease, LeaseRecord as _, ListStart, Origin,
+    Bucket, DomainError, Fetched, Gateway, Lease, LeaseRecord as _, ListStart, Origin, VersioningMode,
 };
 use crate::overlay::history::{History, histories, is_complete, sole_version};
 use crate::overlay::local::versions_of;

@@ -8,8 +8,8 @@ use crate::auth::AuthError;
 use crate::auth::payload::{self, Payload, TrailerSink};
 use crate::authorize::Requester;
 use crate::domain::{
-    self, Body, BodyChecks, BodyError, BodyFault, Condition, DomainError, Expected, Gateway,
-    IdempotencyToken, Precondition, BodyMemory, VersionName,
+    self, Body, BodyChecks, BodyError, BodyFault, BodyMemory, Condition, DomainError, Expected, Gateway,
+    IdempotencyToken, Precondition, VersionName,
 };
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
