@@ -43,7 +43,7 @@ impl<R: LeaseRecord> Lease<R> {
             assert!(
                 2 * R::RENEW_INTERVAL.as_millis() < R::TTL.as_millis(),
                 "a lease must survive one failed renewal"
-            )
+            );
         };
         Self { bucket, number, record }
     }
