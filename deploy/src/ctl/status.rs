@@ -196,7 +196,7 @@ mod tests {
         let lines: Vec<_> = text.lines().collect();
         assert_eq!(
             lines[1],
-            "abababababababab  home1     10.0.0.1:3901  a         10.0 GB  5.0 GB (25%)  ssd, x  up                                   0.1.0"
+            "abababababababab  home1     10.0.0.1:3901  a         10.0 GB  5.0 GB (25%)  ssd, x  up                                     0.1.0"
         );
         assert!(lines[2].contains("up, resyncing 900 blocks, about 5 min"), "{text}");
         assert!(
