@@ -4,7 +4,6 @@ import { act, read } from "./api.js";
 import { h, replace, update } from "./dom.js";
 import { count, readSize, size } from "./format.js";
 import { namesOf } from "./nodes.js";
-import { warningList } from "./overview/summary.js";
 import { layoutProgress } from "./progress.js";
 import {
   ask,

@@ -7,10 +7,10 @@ import { readHealth } from "./health.js";
 import { icon } from "./icons.js";
 import { zonesOf } from "./nodes.js";
 import { clusterMap } from "./overview/map.js";
-import { figures, problemList, verdict, warningList } from "./overview/summary.js";
+import { figures, problemList, verdict } from "./overview/summary.js";
 import { trafficCard } from "./overview/traffic.js";
 import { layoutProgress, repairProgress } from "./progress.js";
-import { card, failure, poll } from "./ui.js";
+import { card, failure, poll, warningList } from "./ui.js";
 
 /**
  * Turns a failure into a value. Parts of the page may fail, in an outage or for a token with a narrow scope, and the

@@ -150,6 +150,20 @@ export function withCode(text) {
 }
 
 /**
+ * The gateway's warnings as one notice, if there are any.
+ * @param {string[]} warnings
+ */
+export function warningList(warnings) {
+  return (
+    warnings.length > 0 &&
+    notice(
+      "warn",
+      warnings.map((text) => h("p", {}, withCode(text))),
+    )
+  );
+}
+
+/**
  * A table. On a phone, each row becomes its first cell with the others flowing below it.
  * @param {string} caption
  * @param {string[]} heads a leading `>` aligns a column of numbers, a leading `~` hides a column on phones,

@@ -11,6 +11,8 @@ from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 # A directory for screenshots of the pages that `check_page` sees.
 PICTURES = os.environ.get("HAYLOFT_PICTURES")
+# Assertions wait for a condition, so a generous limit costs nothing and survives a busy machine.
+expect.set_options(timeout=30_000)
 # Colour scheme and width.
 LOOKS = [("light", 1200), ("dark", 360)]
 
@@ -24,7 +26,7 @@ def opened(home: Cluster, context: BrowserContext, path: str) -> Page:
     page = context.new_page()
     page.on("pageerror", lambda error: pytest.fail(f"{path}: {error}"))
     page.goto(f"{url(home)}#/{path}")
-    expect(page.locator("h1")).to_be_visible(timeout=30_000)
+    expect(page.locator("h1")).to_be_visible()
     return page
 
 
@@ -38,7 +40,7 @@ def signed_in(home: Cluster, browser: Browser, key: tuple[str, str]) -> BrowserC
 
 def check_page(page: Page) -> None:
     """Checks what the page shows now, dialogs included, in both looks: axe finds nothing, and nothing is too wide."""
-    expect(page.locator(".loading")).to_have_count(0, timeout=30_000)
+    expect(page.locator(".loading")).to_have_count(0)
     expect(page.get_by_text("This could not be loaded", exact=True)).to_have_count(0)
     size = page.viewport_size
     name = re.sub(r"\W+", "-", page.url.partition("#/")[2]) or "overview"

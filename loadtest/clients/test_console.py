@@ -135,7 +135,8 @@ def test_every_file_is_built_into_the_program(home: Cluster) -> None:
     """A file that is missing here has to be added to gateway/src/console/files.rs."""
     index = urllib.request.urlopen(url(home)).read().decode()
     linked = dict(re.findall(r'href="(files/\w+/([^"]+))"', index))
-    files = {str(path.relative_to(CONSOLE)) for pattern in ("*.js", "*.css", "*/*.js", "*/*.css") for path in CONSOLE.glob(pattern)}
+    patterns = ("*.js", "*.css", "*/*.js", "*/*.css")
+    files = {str(path.relative_to(CONSOLE)) for pattern in patterns for path in CONSOLE.glob(pattern)}
     assert set(linked.values()) == files - {"eslint.config.js"}
     directory = "/".join(next(iter(linked)).split("/")[:2])
     for page in DOCS.rglob("*.md"):

@@ -12,6 +12,8 @@ from console_browser import check_page, opened, url
 from playwright.sync_api import BrowserContext, Page, expect
 
 SLOW = 60_000
+# The visible parts of the picture, measured at once because the page redraws itself.
+BOXES = "[...document.querySelectorAll('.zone, .rtt, .pin')].map(e => e.getBoundingClientRect()).filter(box => box.width)"
 
 
 @pytest.fixture(scope="module")
@@ -38,6 +40,7 @@ def test_the_overview_shows_zones_gateways_links_and_traffic(home: Cluster, oper
     expect(page.locator(".stat", has_text="Zones that can fail").locator(".value")).to_have_text("1")
     expect(page.get_by_text("3 of 3 zones and 3 of 3 nodes up")).to_be_visible()
     expect(page.get_by_text(f"Limited by {os.uname().nodename}")).to_be_visible()
+    expect(page.get_by_role("heading", name="Recent events")).to_be_visible()
     expect(page.locator(".zone h3")).to_have_text(["zone1", "zone2", "zone3"], timeout=SLOW)
     expect(page.get_by_role("img", name=re.compile("^Disk .* free of"))).to_have_count(3)
     expect(page.locator(".zone li", has_text="gateway")).to_have_count(2, timeout=SLOW)
@@ -55,7 +58,7 @@ def test_charts_show_rates_and_each_step_can_be_read(home: Cluster, operator: Br
         {"at": "2026-01-01T00:00:15Z", **busy, "latencyP50Ms": 12, "latencyP99Ms": 1500},
     ]
     page = with_responses(home, operator, GetClusterTraffic={"stepSecs": 15, "scope": "cluster", "points": points})
-    expect(page.locator(".legend strong")).to_have_text(["20/s", "3 MB/s", "1 kB/s", "12 ms", "1.5 s", "2/s", "1/s"])
+    expect(page.locator(".legend strong")).to_have_text(["20/s", "3 MB/s", "1 kB/s", "12 ms", "1.5 s", "1/s", "2/s"])
     page.get_by_role("img", name="Latency in the last").press("ArrowLeft")
     expect(page.locator(".chart", has_text="Latency").locator("strong")).to_have_text(["\N{EN DASH}"] * 2)
     page.close()
@@ -64,20 +67,22 @@ def test_charts_show_rates_and_each_step_can_be_read(home: Cluster, operator: Br
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 7])
 def test_nothing_overlaps_in_the_picture(home: Cluster, operator: BrowserContext, count: int) -> None:
     zones = [f"<b>site {i}" for i in range(count)]
-    disks = [{"path": "/mnt/a", "available": 1, "total": 2}] * 2
+    node = {"isUp": True, "disks": [{"path": "/mnt/a", "available": 1, "total": 2}] * 2}
     nodes = [
-        {"id": f"{i}{j}" * 32, "hostname": f"host-{i}-{j}", "isUp": True, "disks": disks, "role": {"zone": zone, "capacity": 10**12}}
+        {**node, "id": f"{i}{j}" * 32, "hostname": f"host-{i}-{j}", "role": {"zone": zone, "capacity": 10**12}}
         for i, zone in enumerate(zones)
         for j in range(1 + 2 * (i % 2))
     ]
     links = [{"zones": pair, "isUp": True, "rttMs": 123} for pair in itertools.combinations(zones, 2)]
-    page = with_responses(home, operator, GetClusterStatus={"nodes": nodes}, GetClusterTopology={"gateways": [], "links": links})
+    topology = {"gateways": [], "links": links}
+    page = with_responses(home, operator, GetClusterStatus={"nodes": nodes}, GetClusterTopology=topology)
     expect(page.locator(".zone h3")).to_have_text(zones)
     for width in (1280, 360):
         page.set_viewport_size({"width": width, "height": 800})
-        boxes = page.locator(".zone:visible, .rtt:visible, .pin:visible").evaluate_all("all => all.map(e => e.getBoundingClientRect())")
+        boxes = page.evaluate(BOXES)
+        assert len(boxes) >= count
         for a, b in itertools.combinations(boxes, 2):
-            assert a["right"] <= b["left"] or b["right"] <= a["left"] or a["bottom"] <= b["top"] or b["bottom"] <= a["top"], (width, a, b)
+            assert any(p["right"] <= q["left"] or p["bottom"] <= q["top"] for p, q in [(a, b), (b, a)]), (width, a, b)
         assert page.evaluate("document.documentElement.scrollWidth") <= width
     times = page.locator(".map td span" if count > 4 else ".rtt:visible").filter(has_text="123 ms")
     expect(times).to_have_count(len(links) * (2 if count > 4 else 1))

@@ -6,7 +6,7 @@ import { h, replace, svg } from "../dom.js";
 
 const HOUR = 3600;
 /** The time axis of a young cluster is shorter than an hour: the first of these that holds its history. */
-const SPANS = [600, 1800, HOUR];
+const SPANS = [300, 600, 900, 1200, 1800, 2700, HOUR];
 
 /**
  * The smallest round number that is not below `value`, and whose half is round too.

@@ -4,7 +4,7 @@ import { h } from "../dom.js";
 import { count, size } from "../format.js";
 import { helpLink, verdictOf } from "../health.js";
 import { icon } from "../icons.js";
-import { card, meter, notice, withCode } from "../ui.js";
+import { card, meter, withCode } from "../ui.js";
 
 /** @param {Api.ClusterHealth} health */
 export function verdict(health) {
@@ -32,17 +32,6 @@ export function problemList(health) {
     );
   });
   return card("What to do now", {}, h("ul", { class: "plain problems" }, items));
-}
-
-/** @param {string[]} warnings */
-export function warningList(warnings) {
-  return (
-    warnings.length > 0 &&
-    notice(
-      "warn",
-      warnings.map((text) => h("p", {}, withCode(text))),
-    )
-  );
 }
 
 /**

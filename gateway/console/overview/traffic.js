@@ -42,8 +42,8 @@ export function trafficCard() {
       { name: "p99", values: points.map((point) => point.latencyP99Ms ?? null), colour: "--series-2" },
     ]);
     errors.draw(times, stepSecs, [
-      { name: "Client (4xx)", values: rate("clientErrors"), colour: "--soft" },
       { name: "Server (5xx)", values: rate("serverErrors"), colour: "--bad" },
+      { name: "Client (4xx)", values: rate("clientErrors"), colour: "--soft" },
     ]);
   };
   return { element: card("Traffic", { actions: h("small", {}, scope) }, charts), draw };
