@@ -75,7 +75,6 @@ function withQuery(path, query = {}) {
  * @typedef {object} ConsoleRoutes
  * @property {import("./app.js").Session} session
  * @property {{url: string, until: string, key: string}} share
- * @property {{atMs: number, requests: number, failures: number, received: number, sent: number}} traffic
  */
 
 /**

@@ -88,7 +88,7 @@ def test_an_upgrade_refuses_the_policies_that_an_old_gateway_cannot_read(mixed: 
         old.put_object(Bucket=bucket, Key="a", Body=b"x")
 
 
-def test_an_old_gateway_is_listed_without_a_version(mixed: Cluster) -> None:
+def test_an_upgrade_lists_an_old_gateway_without_a_version(mixed: Cluster) -> None:
     gateways = admin(mixed, "GetClusterTopology")["gateways"]
     assert sorted((gateway["isSelf"], gateway["version"] is None) for gateway in gateways) == [(False, True), (True, False)]
 

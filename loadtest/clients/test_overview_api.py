@@ -58,7 +58,7 @@ def test_traffic_links_and_gateways_are_cluster_wide_and_follow_a_failure(zones:
     assert 500_000 <= total(zones, "receivedBytes") < 1_000_000, "counted once, and kept after the gateway is gone"
 
 
-def test_beside_0_2_nodes_the_gateway_reports_only_itself(own_cluster: Cluster) -> None:
+def test_an_upgraded_gateway_beside_0_2_nodes_reports_only_itself(own_cluster: Cluster) -> None:
     own_cluster.options |= {"storage": 2, "zones": 2, "replication": 2, "gateways": 1}
     own_cluster.start(programs=programs_of("0.2")).replace(own_cluster.processes("gateway")[0], BIN)
     topology = admin(own_cluster, "GetClusterTopology")
