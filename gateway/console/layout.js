@@ -19,6 +19,7 @@ import {
   poll,
   say,
   table,
+  warningList,
 } from "./ui.js";
 
 const FACTORS = ["1", "2", "3", "5"];

@@ -103,7 +103,7 @@ def test_an_access_key_sees_its_buckets_only(home: Cluster, browser: Browser) ->
 
 
 def test_single_sign_on(home: Cluster, browser: Browser, provider: Provider) -> None:
-    for who, expected in [("anna@example.org", "Overview"), ("bert@example.org", "no operator")]:
+    for who, expected in [("anna@example.org", "Overview"), ("bert@example.org", "is not an operator")]:
         provider.behaviour = Behaviour({"email": who, "email_verified": True})
         context = browser.new_context()
         page = context.new_page()
