@@ -133,13 +133,13 @@ function publicCard(bucket) {
     published && `${session.s3.url}/${name}/${published.prefix.split("/").map(encodeURIComponent).join("/")}`;
   return card(
     "Public access",
-    { text: "Let anyone read objects without a key.", actions },
+    { text: "Reading without a key.", actions },
     h(
       "p",
       {},
       isPublic ? badge("public", "warn", "globe") : badge("private", "", "lock"),
       " ",
-      isPublic ? `Anonymous callers can ${info.access?.anonymous?.summary}.` : "Anonymous callers have no access.",
+      isPublic ? `Anonymous access: ${info.access?.anonymous?.summary}.` : "Anonymous callers have no access.",
       isBlocked && " The public access block prevents publishing.",
     ),
     isPublic && address && copyable(address, "the public URL"),

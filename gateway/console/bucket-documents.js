@@ -15,7 +15,6 @@ const EXAMPLES = {
   ownershipControls: { Rules: [{ ObjectOwnership: "BucketOwnerEnforced" }] },
   tagging: { TagSet: [{ Key: "team", Value: "photos" }] },
   requestPayment: { Payer: "BucketOwner" },
-  "object-lock": { ObjectLockEnabled: "Enabled", Rule: { DefaultRetention: { Mode: "GOVERNANCE", Days: 30 } } },
 };
 
 /**
@@ -42,11 +41,10 @@ async function save(bucket, name, editor) {
  * @param {Bucket} bucket
  * @param {string} name the setting's name in S3
  * @param {string} title
- * @param {unknown} [document] what to start from
  */
-export function editDocument(bucket, name, title, document = bucket.settings[name]) {
+export function editDocument(bucket, name, title) {
   const pretty = (/** @type {unknown} */ value) => (value ? JSON.stringify(value, null, 2) : "");
-  const editor = new Editor(title, pretty(document), pretty(EXAMPLES[name]));
+  const editor = new Editor(title, pretty(bucket.settings[name]), pretty(EXAMPLES[name]));
   const text = h(
     "p",
     { class: "soft" },

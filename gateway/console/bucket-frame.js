@@ -1,11 +1,12 @@
 // What all pages of a bucket share: its name, badges, usage and tabs.
 
 import { tags } from "./access.js";
+import { h } from "./dom.js";
 import { count, size } from "./format.js";
 import { linkTo, settingsLink } from "./links.js";
 import { pageHeader, tabs } from "./ui.js";
 
-export const TAB_TITLES = {
+const TAB_TITLES = {
   access: "Access",
   policy: "Policy",
   versioning: "Versioning",
@@ -17,6 +18,7 @@ export const TAB_TITLES = {
 
 /** @param {Api.BucketInfo} info */
 export function usageText(info) {
+  if (info.objects === 0) return "No objects";
   // A versioned bucket counts each version, so the figure can exceed the number of listed objects.
   return `${size(info.bytes)} in ${count(info.objects, info.settings?.versioning ? "object version" : "object")}`;
 }
@@ -31,8 +33,9 @@ export function bucketHeader(session, name, info, current) {
   const header = pageHeader(name, {
     crumbs: [["Buckets", "#/buckets"]],
     badges: tags(info?.access),
-    text: info && usageText(info),
+    actions: info && h("span", { class: "soft wide-only" }, usageText(info)),
   });
+  header.classList.add("bucket-header");
   if (session.accessKeyId) return [header];
   const items = Object.entries(TAB_TITLES).map(([tab, title]) => ({
     title,

@@ -78,11 +78,13 @@ function rulesCard(bucket, kind, all) {
   });
   const add = () => form("Add rule", kind.defaults, (rule) => save([...all, rule]));
   const actions = [button("Edit as JSON", editJson), button("Add rule", add, "main", { icon: "plus" })];
-  return card(
+  const element = card(
     kind.title,
     { text: kind.text, actions },
     rows.length ? table(kind.title, ["Rule", ...kind.heads, ""], rows) : empty(...kind.none),
   );
+  element.classList.add("rules");
+  return element;
 }
 
 /** @param {string[]} texts */

@@ -1,11 +1,11 @@
 // The Versioning tab: versioning, protection, object lock, snapshots and restores.
 
 import { act } from "./api.js";
-import { editDocument } from "./bucket-documents.js";
+
 import { h } from "./dom.js";
 import { count, moment } from "./format.js";
 import { linkTo } from "./links.js";
-import { ask, badge, button, card, empty, iconButton, manualLink, notice, say, table } from "./ui.js";
+import { ask, badge, button, card, empty, iconButton, input, manualLink, notice, say, table } from "./ui.js";
 
 /** @typedef {import("./bucket-model.js").Bucket} Bucket */
 
@@ -32,7 +32,7 @@ function versioningCard(bucket) {
       : [badge("off"), " Overwriting or deleting an object is permanent."];
   return card(
     "Versioning",
-    { text: manualLink("backups#enable-versioning"), actions },
+    { actions },
     h(
       "p",
       {},
@@ -45,26 +45,89 @@ function versioningCard(bucket) {
         "warn",
         "Not protected while versioning is suspended: new data can be overwritten or deleted permanently.",
       ),
+    manualLink("backups#enable-versioning", "About versioning"),
+  );
+}
+
+/** @typedef {{Mode: string, Days?: number, Years?: number}} Retention */
+
+/**
+ * @param {Bucket} bucket
+ * @param {Retention | undefined} retention
+ */
+function editLock(bucket, retention) {
+  /** @type {import("./ui.js").Field[]} */
+  const fields = [
+    {
+      name: "mode",
+      label: "Default retention",
+      value: retention?.Mode,
+      options: [
+        ["", "None"],
+        ["GOVERNANCE", "Governance: the owner can lift it"],
+        ["COMPLIANCE", "Compliance: nobody can lift it"],
+      ],
+    },
+    {
+      name: "period",
+      label: "Period",
+      type: "number",
+      value: String(retention?.Days ?? retention?.Years ?? 30),
+      required: true,
+    },
+    {
+      name: "unit",
+      label: "Unit",
+      value: retention?.Years ? "Years" : "Days",
+      options: [
+        ["Days", "Days"],
+        ["Years", "Years"],
+      ],
+    },
+  ];
+  const isNew = !bucket.settings["object-lock"];
+  const text = isNew
+    ? "Once enabled, object lock cannot be disabled and versioning cannot be suspended."
+    : "A change applies to new versions only.";
+  const [mode, ...period] = fields.map(input);
+  const layout = h(
+    "div",
+    { class: "stack" },
+    mode,
+    h("div", { class: "columns", style: { "--column": "8rem" } }, period),
+  );
+  const question = {
+    title: "Object lock",
+    text,
+    fields: [layout],
+    action: isNew ? "Enable object lock" : "Save",
+    confirm: isNew ? bucket.name : undefined,
+  };
+  ask(question, ({ mode: Mode, period: amount, unit = "Days" }) =>
+    bucket.put("object-lock", {
+      ObjectLockEnabled: "Enabled",
+      Rule: Mode ? { DefaultRetention: { Mode, [unit]: Number(amount) } } : undefined,
+    }),
   );
 }
 
 /** @param {Bucket} bucket */
 function lockCard(bucket) {
-  /** @typedef {{Rule?: {DefaultRetention?: {Mode: string, Days?: number, Years?: number}}}} Lock */
-  const lock = /** @type {Lock | undefined} */ (bucket.settings["object-lock"]);
-  const { Mode, Days, Years = 0 } = lock?.Rule?.DefaultRetention ?? {};
-  const retention = Mode
-    ? `New versions are locked for ${Days ? count(Days, "day") : count(Years, "year")} in ${Mode} mode.`
+  const lock = /** @type {{Rule?: {DefaultRetention?: Retention}} | undefined} */ (bucket.settings["object-lock"]);
+  const retention = lock?.Rule?.DefaultRetention;
+  const period = retention?.Days ? count(retention.Days, "day") : count(retention?.Years ?? 0, "year");
+  const summary = retention
+    ? `New versions are locked for ${period} in ${retention.Mode.toLowerCase()} mode.`
     : "There is no default retention.";
-  const edit = () => editDocument(bucket, "object-lock", "Object lock", lock ?? { ObjectLockEnabled: "Enabled" });
-  const actions = button("Configure", edit, "", {
+  const isPossible = bucket.settings.versioning?.Status === "Enabled";
+  const actions = button("Configure", () => editLock(bucket, retention), "", {
     "aria-label": "Configure object lock",
-    disabled: !bucket.settings.versioning,
+    disabled: !isPossible,
   });
   const state = lock
-    ? [badge("enabled", "good"), ` ${retention}`]
-    : [badge("off"), " It needs versioning, and cannot be disabled once enabled."];
-  return card("Object lock", { text: manualLink("backups#object-lock"), actions }, h("p", {}, state));
+    ? [badge("enabled", "good"), ` ${summary}`]
+    : [badge("off"), isPossible ? " Versions cannot be locked." : " Object lock needs versioning."];
+  return card("Object lock", { actions }, h("p", {}, state), manualLink("backups#object-lock", "About object lock"));
 }
 
 /**

@@ -78,7 +78,7 @@ async function showOwnBuckets(place) {
     );
   };
   const pager = new Pager(draw);
-  const find = searchBox("Find a bucket", (text) => {
+  const find = searchBox("Search buckets", (text) => {
     [search, pager.page] = [text.trim().toLowerCase(), 0];
     draw();
   });
@@ -182,11 +182,20 @@ export async function showBuckets(place, session) {
     draw();
   };
   filter.addEventListener("change", restart);
-  const find = searchBox("Find a bucket", (text) => {
+  const find = searchBox("Search buckets", (text) => {
     search = text.trim().toLowerCase();
     restart();
   });
   const toolbar = h("div", { class: "row" }, find, filter);
   draw();
-  place.append(pageHeader("Buckets", { actions: create() }), setups, toolbar, content, pager.element);
+  place.append(
+    pageHeader("Buckets", {
+      text: "Browse objects, and set who can access them and how long they are kept.",
+      actions: create(),
+    }),
+    setups,
+    toolbar,
+    content,
+    pager.element,
+  );
 }

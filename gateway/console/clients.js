@@ -60,7 +60,7 @@ s3 = boto3.client("s3", endpoint_url=${JSON.stringify(url)}, region_name=${JSON.
 export function credentials(session, { accessKeyId, secretAccessKey }, bucket, first = "AWS CLI") {
   const secret = secretAccessKey ?? "SECRET";
   const settings = new Map(clientSettings(session.s3, accessKeyId, secret, bucket));
-  const snippet = h("div");
+  const snippet = h("div", { class: "snippet" });
   const select = (/** @type {string} */ name) =>
     replace(snippet, copyable(settings.get(name) ?? "", `settings for ${name}`));
   select(first);

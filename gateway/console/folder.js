@@ -18,6 +18,7 @@ export class Folder {
   /** In key order. @type {Item[]} */
   #loaded = [];
   #token = "";
+  #listedSearch = "";
   /** Folders come first only if one request listed everything; otherwise later batches would move entries between pages. */
   #foldersFirst = true;
   /** Counts loads, so that a slow answer cannot replace a newer one. */
@@ -45,7 +46,17 @@ export class Folder {
   }
 
   async loadMore() {
-    if (this.hasMore) await this.#load(this.#token);
+    // A token is valid only for the search that it came from.
+    if (this.hasMore && this.#listedSearch === this.search) await this.#load(this.#token);
+  }
+
+  /**
+   * The object after a key that is not loaded, such as one from an address. S3 cannot list backwards.
+   * @param {string} key
+   */
+  async objectAfter(key) {
+    const { objects } = await list(this.bucket, { prefix: this.path + this.search, startAfter: key, max: BATCH });
+    return objects[0]?.key;
   }
 
   /** @param {Order} order */
@@ -70,6 +81,7 @@ export class Folder {
     batch.sort((a, b) => compare(a.key, b.key));
     this.#loaded = token ? this.#loaded.concat(batch) : batch;
     this.#token = page.next;
+    this.#listedSearch = this.search;
     if (!token) this.#foldersFirst = !page.next;
     this.sort(this.order);
   }

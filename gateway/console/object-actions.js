@@ -44,7 +44,7 @@ export function share(bucket, key, version) {
     const isLocal = /^(127(\.\d+){3}|\[::1\]|(.+\.)?localhost)$/.test(hostname);
     show(
       "Share link",
-      copyable(link.url, "the link"),
+      h("div", { class: "snippet" }, copyable(link.url, "the link")),
       h(
         "p",
         { class: "soft" },

@@ -26,8 +26,8 @@ const REFRESH_DELAY = 1000;
 
 /** @type {Record<string, Order>} */
 const ORDERS = {
-  "Name, A to Z": { by: "key", descending: false },
-  "Name, Z to A": { by: "key", descending: true },
+  "A to Z": { by: "key", descending: false },
+  "Z to A": { by: "key", descending: true },
   "Newest first": { by: "modified", descending: true },
   "Oldest first": { by: "modified", descending: false },
   "Largest first": { by: "size", descending: true },
@@ -139,7 +139,7 @@ class Browser {
     const { bucket, path } = folder;
     const reload = () => this.#reload();
     const zip = {
-      class: "button square",
+      class: "button",
       href: archiveUrl(bucket, path),
       "aria-label": "Download folder as ZIP",
       title: "Download folder as ZIP",
@@ -149,7 +149,7 @@ class Browser {
       h(
         "div",
         { class: "row" },
-        h("a", zip, icon("download")),
+        h("a", zip, icon("download"), "ZIP"),
         button("New folder", () => newFolder(folder, reload)),
         filePicker(bucket, path, "folder"),
         filePicker(bucket, path, "files"),
@@ -184,7 +184,7 @@ class Browser {
       "div",
       { class: "row toolbar" },
       this.#search,
-      iconButton("refresh", "Refresh", () => this.#reload()),
+      iconButton("refresh", "Refresh", () => this.#reload(), "quiet wide-only"),
       deleted,
       h("div", { class: "row arrangement" }, this.#order, views),
     );

@@ -220,18 +220,19 @@ export class Preview {
     const total = `${objects.length.toLocaleString("en")}${hasMore ? "+" : ""}`;
     this.#position.textContent = index < 0 ? "" : `${(index + 1).toLocaleString("en")} of ${total}`;
     this.#previous.disabled = index <= 0;
-    this.#next.disabled = index < 0 || (index === objects.length - 1 && !(hasMore && isInKeyOrder));
+    this.#next.disabled = (index < 0 || index === objects.length - 1) && !(hasMore && isInKeyOrder);
   }
 
   /** @param {number} direction */
   async #step(direction) {
     const { folder, go } = this.#host;
+    const turn = this.#turn;
+    const canContinue = direction > 0 && folder.hasMore && folder.isInKeyOrder;
     const before = this.#neighbours();
-    if (before.index < 0) return;
-    if (before.index + direction === before.objects.length && folder.isInKeyOrder) await folder.loadMore();
+    if (canContinue && before.index === before.objects.length - 1) await folder.loadMore();
     const { objects, index } = this.#neighbours();
-    const target = objects[index + direction];
-    if (target && this.#dialog.open) go(target.key);
+    const target = index >= 0 ? objects[index + direction]?.key : canContinue && (await folder.objectAfter(this.#key));
+    if (target && turn === this.#turn) go(target);
   }
 
   /** @param {KeyboardEvent} event */

@@ -44,6 +44,7 @@ function detailsCard({ info, session }) {
       ["Region", h("code", {}, session.s3.region)],
       ["Bucket ID", h("code", {}, info.id)],
       ["Created", moment(info.created)],
+      ["Stored", usageText(info)],
       uploads > 0 && ["Incomplete uploads", `${uploads} (${size(uploadBytes)})`],
       Boolean(info.items) && ["K2V items", `${info.items?.toLocaleString("en")} (${size(info.itemBytes ?? 0)})`],
     ]),
@@ -81,7 +82,7 @@ function quotaCard(bucket) {
     typeof limit === "number" ? [`${text(used)} of ${text(limit)}`, meter(used, limit, label)] : "No limit";
   return card(
     "Quotas",
-    { text: `Stored: ${usageText(info)}.`, actions: button("Edit quotas", edit) },
+    { text: "Uploads beyond a quota are refused.", actions: button("Edit quotas", edit) },
     facts([
       ["Size", quota(info.bytes, maxSize, size, "Size quota")],
       ["Objects", quota(info.objects, maxObjects, (number) => number.toLocaleString("en"), "Object quota")],
@@ -156,8 +157,7 @@ async function settingsTab(bucket) {
   return [
     origin && migrationCard(bucket.name, origin),
     h("div", { class: "columns" }, detailsCard(bucket), quotaCard(bucket)),
-    aliasCard(bucket),
-    documentsCard(bucket),
+    h("div", { class: "columns" }, aliasCard(bucket), documentsCard(bucket)),
     deletionCard(bucket),
   ];
 }
