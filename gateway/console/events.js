@@ -151,5 +151,5 @@ export async function showEvents(place) {
   await load();
   const text = "Problems and administrative changes of the last 30 days.";
   const header = pageHeader("Events", { text, actions: iconButton("refresh", "Refresh", () => load(), "") });
-  place.append(header, h("div", { class: "toolbar" }, search, actors, kinds, total), list);
+  place.append(header, h("div", { class: "filters" }, search, actors, kinds, total), list);
 }

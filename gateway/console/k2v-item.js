@@ -142,7 +142,7 @@ function valueView(title, value, actions) {
   /** @param {string} format */
   const draw = (format) => {
     const text = asText(value) ?? "";
-    content.className = format;
+    content.classList.toggle("hex-dump", format === "hex");
     content.textContent =
       format === "hex" ? hexDump(value.subarray(0, DUMPED_BYTES)) : format === "json" ? formatJson(text) : text;
     cut.hidden = format !== "hex" || value.length <= DUMPED_BYTES;

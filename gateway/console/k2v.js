@@ -139,7 +139,7 @@ async function showBuckets(place, session) {
         : empty("bucket", "No buckets", "K2V items are stored in buckets.");
     },
   );
-  place.append(h("div", { class: "toolbar" }, list.search), list.element);
+  place.append(h("div", { class: "filters" }, list.search), list.element);
   await list.reload();
   return () => void (isClosed = true);
 }
@@ -176,7 +176,7 @@ async function showPartitions(place, bucket) {
   await list.reload();
   place.append(
     pageHeader(bucket, { crumbs: [["K2V", address()]], actions }),
-    h("div", { class: "toolbar" }, list.search),
+    h("div", { class: "filters" }, list.search),
     list.element,
   );
 }
@@ -251,7 +251,7 @@ async function showItems(place, bucket, partitionKey) {
     actions: [iconButton("refresh", "Refresh", list.reload, ""), add],
   });
   await list.reload();
-  place.append(header, h("div", { class: "toolbar" }, list.search, filter), list.element);
+  place.append(header, h("div", { class: "filters" }, list.search, filter), list.element);
 }
 
 /** @type {import("./app.js").Page} */

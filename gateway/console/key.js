@@ -160,7 +160,7 @@ function accessCard(key, reload) {
   return card(
     "Effective access",
     { text, actions: grant },
-    rows.length > SEARCH_ABOVE && h("div", { class: "toolbar" }, search),
+    rows.length > SEARCH_ABOVE && h("div", { class: "filters" }, search),
     content,
   );
 }

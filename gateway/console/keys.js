@@ -126,5 +126,5 @@ export async function showKeys(place, session, [id]) {
   draw();
   const actions = [button("Import key", importKey), button("New key", create, "main", { icon: "plus" })];
   const text = "S3 and K2V clients sign their requests with an access key.";
-  place.append(pageHeader("Access keys", { text, actions }), h("div", { class: "toolbar" }, search, total), list);
+  place.append(pageHeader("Access keys", { text, actions }), h("div", { class: "filters" }, search, total), list);
 }

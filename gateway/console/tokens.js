@@ -132,7 +132,7 @@ export async function showTokens(place) {
   const reload = async () => {
     const rows = (await read("ListAdminTokens")).map((token) => [
       [
-        h("span", { class: "name" }, token.id ? token.name : token.name.replace(CONFIGURED, "")),
+        h("span", { class: "token-name" }, token.id ? token.name : token.name.replace(CONFIGURED, "")),
         h("small", {}, token.id ? h("code", {}, token.id) : "From the configuration file"),
       ],
       scopeCell(token.scope),
