@@ -1,4 +1,4 @@
-//! Buckets, their names, and who may use them.
+//! Buckets, their aliases, settings and key rights.
 
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
@@ -243,7 +243,7 @@ impl Admin {
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
         if kind.number == Versioning::NUMBER {
-            // What is written from the answer on is kept, through whatever gateway.
+            // Waits for all gateways to see the setting, so that every write after the response is versioned.
             tokio::time::sleep(CONTROL_TOLD).await;
             let bucket = Bucket { name: id.to_string(), row: self.gateway.control.bucket_row(id).await? };
             self.gateway.objects.versioning_began(&bucket).await?;

@@ -7,27 +7,27 @@ use std::collections::BTreeMap;
 
 /// Most events in one answer.
 const MOST: usize = 1000;
-/// Looks in which a problem must be there, or gone, before it counts: connections come and go.
-const PATIENCE: u32 = 3;
+/// Consecutive polls in which a problem must be present, or absent, before it is logged, because connections flap.
+const CONFIRMING_POLLS: u32 = 3;
 
 /// What a gateway has seen so far.
 #[derive(Default)]
 pub(super) struct Watched {
-    /// Problems that were told of, by what stays the same of them.
+    /// Logged problems that are not resolved, by their `gist`.
     told: BTreeMap<String, String>,
-    /// In how many looks in a row something was otherwise than told.
+    /// For how many consecutive polls a problem has differed from the log.
     differs: BTreeMap<String, u32>,
     layout: Option<(u64, Phase)>,
 }
 
-/// What stays the same of a problem while its figures change.
+/// A problem's text without its figures, which change while it lasts.
 fn gist(problem: &str) -> String {
     let is_figure = |word: &&str| word.starts_with(|c: char| c.is_ascii_digit());
     problem.split(' ').filter(|word| !is_figure(word)).collect::<Vec<_>>().join(" ")
 }
 
 impl Watched {
-    /// What others have told and was not over; so that a gateway which starts does not tell it again.
+    /// Starts from the unresolved problems in the log, so that a restarted gateway does not log them again.
     pub(super) fn of(events: &EventList) -> Self {
         let mut last = BTreeMap::new();
         for event in &events.events {
@@ -39,7 +39,7 @@ impl Watched {
         Self { told: open.map(|(gist, event)| (gist, event.what.clone())).collect(), ..Self::default() }
     }
 
-    /// What is to be told after a look.
+    /// The events to log after a poll.
     pub(super) fn look(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
         let now: BTreeMap<String, &String> = problems.iter().map(|text| (gist(text), text)).collect();
         let mut news = Vec::new();
@@ -50,7 +50,7 @@ impl Watched {
         for gist in differs {
             let looks = self.differs.entry(gist.clone()).or_default();
             *looks += 1;
-            if *looks < PATIENCE {
+            if *looks < CONFIRMING_POLLS {
                 continue;
             }
             self.differs.remove(&gist);

@@ -73,7 +73,7 @@ pub struct Admin {
 pub use announce::Announcer;
 pub use state::Domains;
 
-/// Who may use the port. It can change while the gateway runs.
+/// The configured tokens. They can change while the gateway runs.
 #[derive(Clone, Default)]
 pub struct Access {
     pub admin_token: Option<Secret>,
@@ -115,7 +115,7 @@ impl AdminError {
         Self::new(StatusCode::FORBIDDEN, "Forbidden", message)
     }
 
-    /// Whether it may be otherwise soon.
+    /// Whether a retry may succeed.
     pub(crate) fn is_outage(&self) -> bool {
         self.status.is_server_error()
     }
@@ -191,7 +191,7 @@ impl From<ApplyError> for AdminError {
     }
 }
 
-/// A request taken apart.
+/// A parsed request.
 struct Call {
     query: Query,
     body: Bytes,
@@ -268,7 +268,7 @@ impl Admin {
         self.call(holder, path, request).await
     }
 
-    /// Answers somebody who is known, whatever the request says.
+    /// Handles a request of a caller that is already authenticated, ignoring its `Authorization` header.
     pub(crate) async fn answer_to(
         &self,
         holder: Holder,
@@ -413,12 +413,15 @@ impl Admin {
         let (status, text) = match health.status {
             Healthy => (StatusCode::OK, "healthy: every copy is serving\n"),
             Degraded => (StatusCode::OK, "degraded: every partition has a quorum, but there are problems\n"),
+            Unavailable if health.partitions == 0 && health.connected_nodes == 0 => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable: no storage node is reachable\n")
+            }
             Unavailable if health.partitions == 0 => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable: no layout has been applied yet\n")
             }
             Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable: some partitions have no quorum\n"),
         };
-        // Names of nodes and disks are for who has a token.
+        // This route needs no token, so it names no nodes or disks.
         response(status, "text/plain; charset=utf-8", Bytes::from_static(text.as_bytes()))
     }
 

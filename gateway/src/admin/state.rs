@@ -1,22 +1,22 @@
-//! What the port knows besides the cluster: where buckets are called by name, who asks.
+//! The root domains of buckets, and the caller of a request.
 
 use hayloft_common::schema::AdminTokenRow;
 use std::sync::Arc;
 
-/// Below which domains buckets are called by their names.
+/// The domains below which a host name selects a bucket.
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
     pub s3: Option<String>,
     pub web: Option<String>,
 }
 
-/// Who may use the interface, or a part of it.
+/// An authenticated caller of the admin API.
 #[derive(Clone)]
 pub(crate) enum Holder {
     /// With the token of the configuration.
     Master,
     Token(Arc<AdminTokenRow>),
-    /// An operator who signed on with his e-mail address.
+    /// An operator who used single sign-on, by e-mail address.
     Person(String),
 }
 
@@ -28,7 +28,7 @@ impl Holder {
         }
     }
 
-    /// For people.
+    /// The name in the event log.
     pub(crate) fn name(&self) -> String {
         match self {
             Self::Master => "admin_token".to_owned(),

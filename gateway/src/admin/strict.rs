@@ -1,5 +1,5 @@
-//! Programs made from a description of the interface are strict: they refuse answers with fields that it lacks. And we are strict
-//! with requests: what we don't know is refused by name, not ignored.
+//! Unknown fields in both directions. Generated clients may reject them, so extensions can be left out of responses; in a request
+//! they are refused by name, not ignored.
 
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;
@@ -31,7 +31,7 @@ pub(super) fn wants_only_known(headers: &HeaderMap, query: &Query) -> bool {
     }
 }
 
-/// Our own fields in answers, by where they stand.
+/// The extension fields of an endpoint's response.
 fn ours(endpoint: Endpoint) -> &'static [&'static str] {
     use Endpoint as E;
     match endpoint {

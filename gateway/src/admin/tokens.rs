@@ -1,4 +1,4 @@
-//! Who may use the interface: the master token of the configuration, and tokens made here, each for some endpoints.
+//! Admin tokens: the master token of the configuration, and stored tokens with scopes.
 
 use super::delegation::{KEY_SECRETS, METRICS};
 use super::search::find_one;
@@ -44,7 +44,7 @@ fn change(settings: AdminTokenSettings) -> Result<TokenChange, AdminError> {
 }
 
 impl Admin {
-    /// Who sent this token.
+    /// Authenticates a bearer token.
     pub(crate) async fn holder(&self, given: Option<&str>) -> Result<Holder, AdminError> {
         let wrong = || AdminError::forbidden("the admin token is missing or wrong");
         let given = given.ok_or_else(wrong)?;

@@ -1,4 +1,4 @@
-//! How often somebody may guess a secret.
+//! Limits failed sign-ins per address.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

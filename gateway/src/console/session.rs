@@ -1,6 +1,6 @@
 //! Console sessions: a signed cookie that any gateway of the cluster can check. Only sign-outs are stored.
 //!
-//! Its code is made of the cluster's secret and of what the user proved himself with: when that changes, the cookie is void.
+//! The signature covers the cluster secret and the user's credential, so changing that credential ends the session.
 
 use crate::auth::sigv4::{equal, hmac};
 use base64::Engine as _;
@@ -22,7 +22,7 @@ pub(super) enum Subject {
     Token(String),
     /// The id of an access key.
     Key(String),
-    /// An operator who signed on, by his e-mail address.
+    /// An operator who used single sign-on, by e-mail address.
     Person(String),
 }
 
@@ -76,7 +76,7 @@ impl Sessions {
         BASE64.encode(hmac(&hmac(secret, proof.as_bytes()), text.as_bytes()))
     }
 
-    /// `Set-Cookie` for somebody who has proved himself with `proof`.
+    /// `Set-Cookie` for a user who authenticated with `proof`.
     pub(super) fn cookie(
         &self,
         subject: Subject,

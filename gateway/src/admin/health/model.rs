@@ -67,7 +67,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         partitions: tally.partitions,
         partitions_quorum: tally.with_quorum,
         partitions_all_ok: tally.with_every_copy,
-        summary: summary(&tally, redundancy, facts.lost_blocks()),
+        summary: summary(facts, &tally, redundancy),
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
@@ -139,9 +139,16 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
     spare
 }
 
-fn summary(tally: &Tally, redundancy: Option<Redundancy>, lost_blocks: u64) -> String {
+fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> String {
     let Some(Redundancy { zones, zones_up, zone_failures_tolerated, .. }) = redundancy else {
-        return "No layout has been applied yet, so the cluster cannot store data.".to_owned();
+        // A gateway learns the layout from the nodes, so without a connection it cannot tell whether there is one.
+        let text = if facts.nodes.values().any(|node| node.connected) {
+            "No layout has been applied yet, so the cluster cannot store data."
+        } else {
+            "No layout is known, because this gateway cannot reach any storage node. Check that the nodes are \
+             running, and that storage_peers and rpc_secret are correct."
+        };
+        return text.to_owned();
     };
     let down = match zones - zones_up {
         0 => String::new(),
@@ -157,7 +164,7 @@ fn summary(tally: &Tally, redundancy: Option<Redundancy>, lost_blocks: u64) -> S
                 all - tally.with_quorum
             )
         }
-        _ if lost_blocks > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
+        _ if facts.lost_blocks() > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
         _ if tally.with_write_quorum < all => {
             "All data can be read, but uploads fail: too few nodes take writes.".to_owned()
         }

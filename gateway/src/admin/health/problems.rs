@@ -97,7 +97,10 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         ),
         NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
     };
-    let cause = links.first().map(|link| format!(" Last dial error ({address}): {}.", link.error));
+    let cause = links.first().map(|link| {
+        let stop = if link.error.ends_with(['.', '?']) { "" } else { "." };
+        format!(" Last dial error ({address}): {}{stop}", link.error)
+    });
     let manual = if state == NodeState::Unreachable { NODE_UNREACHABLE } else { NODE_DOWN };
     Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
 }

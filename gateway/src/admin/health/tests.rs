@@ -240,9 +240,12 @@ fn likely_mistakes_in_a_layout_are_warnings() {
 
 #[test]
 fn without_a_layout_there_are_no_figures() {
-    let health = assess(&cluster(&[], 3));
+    let mut facts = cluster(&[], 3);
+    assert!(assess(&facts).summary.contains("cannot reach any storage node"));
+    facts.nodes.insert(id(0), good_node(0));
+    let health = assess(&facts);
     assert_eq!((health.status, health.redundancy, health.capacity), (HealthStatus::Unavailable, None, None));
-    assert!(health.summary.starts_with("No layout"));
+    assert!(health.summary.starts_with("No layout has been applied"));
 }
 
 /// Whether every partition has a majority of nodes that answer and take writes, without the zones in the bit set `lost`.
