@@ -4,7 +4,6 @@ import { act, read } from "./api.js";
 import { h, replace, update } from "./dom.js";
 import { count, readSize, size } from "./format.js";
 import { namesOf } from "./nodes.js";
-import { warningList } from "./overview/summary.js";
 import { layoutProgress } from "./progress.js";
 import {
   ask,
@@ -20,6 +19,7 @@ import {
   poll,
   say,
   table,
+  warningList,
 } from "./ui.js";
 
 const FACTORS = ["1", "2", "3", "5"];

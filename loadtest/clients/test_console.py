@@ -103,7 +103,7 @@ def test_an_access_key_sees_its_buckets_only(home: Cluster, browser: Browser) ->
 
 
 def test_single_sign_on(home: Cluster, browser: Browser, provider: Provider) -> None:
-    for who, expected in [("anna@example.org", "Overview"), ("bert@example.org", "no operator")]:
+    for who, expected in [("anna@example.org", "Overview"), ("bert@example.org", "is not an operator")]:
         provider.behaviour = Behaviour({"email": who, "email_verified": True})
         context = browser.new_context()
         page = context.new_page()
@@ -135,7 +135,8 @@ def test_every_file_is_built_into_the_program(home: Cluster) -> None:
     """A file that is missing here has to be added to gateway/src/console/files.rs."""
     index = urllib.request.urlopen(url(home)).read().decode()
     linked = dict(re.findall(r'href="(files/\w+/([^"]+))"', index))
-    files = {str(path.relative_to(CONSOLE)) for pattern in ("*.js", "*.css", "*/*.js", "*/*.css") for path in CONSOLE.glob(pattern)}
+    patterns = ("*.js", "*.css", "*/*.js", "*/*.css")
+    files = {str(path.relative_to(CONSOLE)) for pattern in patterns for path in CONSOLE.glob(pattern)}
     assert set(linked.values()) == files - {"eslint.config.js"}
     directory = "/".join(next(iter(linked)).split("/")[:2])
     for page in DOCS.rglob("*.md"):
