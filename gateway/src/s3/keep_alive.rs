@@ -22,13 +22,13 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const DECLARATION: &[u8] = b"<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
 
 /// The request details that an error document includes.
-pub(super) struct ErrorContext {
+pub(super) struct RequestDetails {
     pub(super) path: String,
     pub(super) id: String,
     pub(super) region: String,
 }
 
-impl ErrorContext {
+impl RequestDetails {
     /// The result or error document, without the XML declaration that has already been sent.
     fn document(&self, done: S3Result<S3Response>) -> Bytes {
         let context =
@@ -43,7 +43,7 @@ impl ErrorContext {
 }
 
 /// Awaits an operation, and switches to a keep-alive response if it takes long.
-pub(super) async fn respond(mut running: Running, context: ErrorContext) -> S3Result<S3Response> {
+pub(super) async fn respond(mut running: Running, context: RequestDetails) -> S3Result<S3Response> {
     if let Ok(done) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut running).await {
         return done;
     }
@@ -73,7 +73,7 @@ mod tests {
             tokio::time::sleep(pause).await;
             done
         });
-        let context = ErrorContext { path: "/b/k".into(), id: "ID".into(), region: "r".into() };
+        let context = RequestDetails { path: "/b/k".into(), id: "ID".into(), region: "r".into() };
         match respond(running, context).await {
             Err(error) => (Err(error), String::new()),
             Ok(response) => {

@@ -31,7 +31,7 @@ use super::conceal;
 use super::config::S3Config;
 use super::error::{Code, S3Result};
 use super::headers::AES256;
-use super::keep_alive::{self, ErrorContext};
+use super::keep_alive::{self, RequestDetails};
 use super::request::S3Request;
 use super::strict;
 use crate::auth::AuthError;
@@ -54,7 +54,7 @@ pub(super) async fn run(
 ) -> S3Result<S3Response> {
     let operation = request.operation;
     let tells_encryption = config.disks_are_encrypted && operation.tells_encryption();
-    let at = operation.may_take_long().then(|| ErrorContext {
+    let at = operation.may_take_long().then(|| RequestDetails {
         path: format!("/{}/{}", request.bucket, request.object),
         id: request.id.clone(),
         region: config.auth.region.clone(),
