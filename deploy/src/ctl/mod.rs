@@ -43,7 +43,7 @@ const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 /// How to reach the cluster.
 #[derive(Args, Debug, Default)]
 pub struct Connection {
-    /// Admin API of a gateway, as http[s]://HOST[:PORT] [env: HAYLOFT_ADMIN_URL] [default:
+    /// Admin API of a gateway, as http://HOST:PORT or https://HOST [env: HAYLOFT_ADMIN_URL] [default:
     /// http://127.0.0.1:3903]
     #[arg(long, global = true, value_name = "URL")]
     pub admin_url: Option<String>,
