@@ -60,7 +60,7 @@ function sentence({ kind, who, what }) {
     if (i % 2 === 0) return part;
     return part.startsWith('"') ? h("strong", {}, part.slice(1, -1)) : shortId(part);
   });
-  if (who) return [h("strong", {}, who), " ", ...parts, "."];
+  if (who) return [h("strong", {}, who), " ", ...parts, what.endsWith("…") ? "" : "."];
   return kind === "change" || kind === "news"
     ? parts
     : [h("strong", { class: KINDS[kind].tone }, `${KINDS[kind].label}: `), ...parts];
