@@ -28,7 +28,7 @@ import {
 const steps = (...items) =>
   h(
     "ol",
-    { class: "steps" },
+    { class: "instructions" },
     items.map((item) => h("li", {}, item)),
   );
 

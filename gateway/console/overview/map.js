@@ -174,7 +174,7 @@ function nodeRow({ name, state, disks = [], role }) {
     "li",
     {},
     icon("node", state.tone),
-    h("span", { class: "name", title: name }, name),
+    h("span", { class: "zone-label", title: name }, name),
     detail,
     state.isUp && h("span", { class: "gauges" }, disks.map(diskGauge)),
   );
@@ -189,7 +189,7 @@ function gatewayRow(gateway) {
     "li",
     {},
     icon("gateway", state.tone),
-    h("span", { class: "name", title: name }, name),
+    h("span", { class: "zone-label", title: name }, name),
     role,
     !gateway.isUp && stateLabel(state),
   );
@@ -201,7 +201,7 @@ function zoneCard({ name, nodes, gateways, state }) {
     "div",
     { class: "zone-head" },
     icon("zone"),
-    h("h3", { class: "name" }, h("a", { href: "#/cluster" }, name || "No zone")),
+    h("h3", { class: "zone-label" }, h("a", { href: "#/cluster" }, name || "No zone")),
     name && badge(state.text, state.tone, state.tone),
   );
   return h(
