@@ -38,7 +38,10 @@ async function editRights(bucket, key) {
   if (!key) {
     // A token may have the scope to grant access, but not to list keys.
     const keys = (await read("ListKeys").catch(() => null))?.sort((a, b) => a.name.localeCompare(b.name));
-    const options = keys?.map(({ id, name }) => /** @type {[string, string]} */ ([id, `${name} (${id})`]));
+    const listed = new Set(bucket.info.keys.map(({ accessKeyId }) => accessKeyId));
+    const options = keys
+      ?.filter(({ id }) => !listed.has(id))
+      .map(({ id, name }) => /** @type {[string, string]} */ ([id, `${name} (${id})`]));
     const hint = keys ? ["Or ", h("a", { href: "#/keys" }, "create a key"), " first."] : "Its access key ID.";
     fields.unshift({
       name: "key",
@@ -169,7 +172,7 @@ function blockCard(bucket) {
     text: "Guards against making objects public by mistake.",
     actions: button("Edit", edit, "", { "aria-label": "Edit the public access block" }),
   };
-  return card("Public access block", parts, h("ul", { class: "plain steps" }, items));
+  return card("Public access block", parts, h("ul", { class: "plain checklist" }, items));
 }
 
 /** @param {Bucket} bucket */

@@ -110,7 +110,7 @@ function finish(session, setup, changed) {
         h("strong", {}, title, hasFailed ? ": failed" : "…"),
       );
     });
-    return h("ol", { class: "plain steps" }, items);
+    return h("ol", { class: "plain checklist" }, items);
   };
   const run = async () => {
     try {
@@ -130,7 +130,7 @@ function finish(session, setup, changed) {
         notice(
           "bad",
           h("p", {}, messageOf(error)),
-          h("p", {}, "The bucket exists, but its setup is incomplete. Resume now, or later from the list of buckets."),
+          h("p", {}, "The setup is incomplete. Resume now, or later from the list of buckets."),
         ),
         h("div", { class: "row end" }, button("Resume", run, "main")),
       );

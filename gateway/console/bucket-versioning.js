@@ -90,12 +90,9 @@ function editLock(bucket, retention) {
     ? "Once enabled, object lock cannot be disabled and versioning cannot be suspended."
     : "A change applies to new versions only.";
   const [mode, ...period] = fields.map(input);
-  const layout = h(
-    "div",
-    { class: "stack" },
-    mode,
-    h("div", { class: "columns", style: { "--column": "8rem" } }, period),
-  );
+  const duration = h("div", { class: "columns", style: { "--column": "8rem" }, hidden: !retention }, period);
+  const layout = h("div", { class: "stack" }, mode, duration);
+  layout.addEventListener("change", () => (duration.hidden = !mode?.querySelector("select")?.value));
   const question = {
     title: "Object lock",
     text,

@@ -15,9 +15,6 @@ from console_browser import check_page, opened, signed_in, url
 from hostile_store import HostileStore, error
 from playwright.sync_api import Browser, BrowserContext, Locator, Page, Route, expect
 
-# Most expectations wait for the cluster, which a busy machine slows down.
-expect.set_options(timeout=30_000)
-
 
 def press(scope: Page | Locator, name: str) -> None:
     scope.get_by_role("button", name=name, exact=True).click()

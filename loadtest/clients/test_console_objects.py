@@ -304,6 +304,27 @@ def test_a_folder_of_a_million_objects_needs_few_requests_and_elements(home: Clu
     page.close()
 
 
+def test_a_folder_is_uploaded_and_a_refused_file_is_retried(
+    home: Cluster, operator: BrowserContext, tmp_path: pathlib.Path
+) -> None:
+    s3 = home.client()
+    s3.create_bucket(Bucket="trips")
+    (tmp_path / "trip/day 1").mkdir(parents=True)
+    (tmp_path / "trip/day 1/a.txt").write_text("a")
+    (tmp_path / "trip/b.txt").write_text("b")
+    page = opened(home, operator, "objects/trips/2030/")
+    refusal = "<Error><Message>Over quota</Message></Error>"
+    page.route(re.compile("b.txt"), lambda route: route.fulfill(status=403, body=refusal), times=1)
+    page.locator("#choose-folder").set_input_files(tmp_path / "trip")
+    expect(page.get_by_text("1 file uploaded, 1 failed")).to_be_visible()
+    expect(page.get_by_text("Failed: Over quota")).to_be_visible()
+    press(page, "Retry 2030/trip/b.txt")
+    expect(page.get_by_text("2 files uploaded")).to_be_visible()
+    keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket="trips")["Contents"]]
+    assert keys == ["2030/trip/b.txt", "2030/trip/day 1/a.txt"]
+    page.close()
+
+
 def test_a_large_upload_survives_a_killed_gateway_and_a_reload(
     home: Cluster, operator: BrowserContext, tmp_path: pathlib.Path
 ) -> None:
