@@ -1,40 +1,40 @@
-//! The times on which safety rests, and how they relate (checked when compiled).
+//! Timeouts on which correctness depends. Their relations are checked at compile time.
 //!
-//! Two arguments need them. *Nothing deleted comes back*: a tombstone is forgotten only when whatever was read before it stood
-//! everywhere can't be written any more (`common/docs/garbage-collection.md`, "Tombstones"). *No acknowledged object
-//! lacks its blocks*: references of a version that was never committed are given up only when nobody can commit it any more
-//! (the same page, "References of uncommitted versions").
+//! They support two guarantees. *Deleted rows are not resurrected*: a tombstone is garbage collected only when nothing that was read before
+//! it reached all replicas can still be written (`common/docs/garbage-collection.md`, "Tombstones"). *No acknowledged object lacks its
+//! blocks*: the references of an uncommitted version are deleted only when it can no longer be committed (the same page, "References of
+//! uncommitted versions").
 
 use std::time::Duration;
 
-/// How long a data call may take at most. Only reached when so many nodes are silent that no quorum is left.
+/// The timeout of a data call. An operation waits this long only if too few nodes reply to form a quorum.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
-/// The same for a node that pulls rows: a page on a line of 1 Mbit/s.
+/// The timeout of a call that pulls rows from a peer. It allows for one page on a 1 Mbit/s link.
 pub const PULL_DEADLINE: Duration = Duration::from_secs(30);
-/// Messages and replies under way are dead after this long.
+/// The longest time for which a message or reply can be in flight.
 pub const MESSAGE_LIFETIME: Duration = Duration::from_mins(1);
-/// What was read longer ago is not written back any more.
+/// Read repair does not write back a row that was read longer ago than this.
 pub const REPAIR_MAX_AGE: Duration = Duration::from_secs(30);
-/// Rows that were asked of a peer longer ago are not merged any more.
+/// Rows that were requested from a peer longer ago than this are not merged.
 pub const PULLED_MAX_AGE: Duration = Duration::from_secs(45);
-/// Shortest wait between the two questions after a tombstone.
+/// The minimum interval between the two checks that all replicas hold a tombstone.
 pub const MIN_TOMBSTONE_SETTLE: Duration = Duration::from_mins(2);
 
-/// One step of a conditional write begins no new tries after this long.
+/// One step of a conditional write stops retrying conflicts after this long.
 pub const CONDITIONAL_STEP: Duration = Duration::from_mins(1);
-/// A promise older than this, by either clock, is asked for anew before it is used: somebody else has most likely come in
-/// between; and what it was judged on may have been deleted, and the tombstone collected.
+/// If a promise is older than this by the monotonic or the wall clock, the proposer prepares again. Another write has probably intervened,
+/// and the row that was read may have been deleted and its tombstone garbage collected.
 pub const PROMISE_MAX_AGE: Duration = Duration::from_mins(1);
-/// What was promised to conditional writes is kept at least this long.
+/// Replicas keep promises for at least this long.
 pub const MIN_PROMISE_KEEP: Duration = Duration::from_mins(2);
 
-/// An upload of blocks renews its references this often, so that storage nodes never take it for abandoned.
+/// The interval at which an upload renews its block references, so that storage nodes do not consider it abandoned.
 pub const HEARTBEAT: Duration = Duration::from_mins(5);
-/// After a renewal that failed the next one is tried so much later.
+/// The delay before a failed renewal is retried.
 pub const HEARTBEAT_RETRY: Duration = Duration::from_secs(30);
-/// An upload whose references could not be renewed for so long is given up.
+/// An upload is aborted if its references could not be renewed for this long.
 pub const RENEWAL_MAX_AGE: Duration = Duration::from_mins(15);
-/// No version is committed whose references were written or renewed longer ago.
+/// A version is not committed if its references were last written or renewed longer ago than this.
 pub const COMMIT_MAX_AGE: Duration = Duration::from_mins(30);
 /// References renewed more recently than this are never checked for abandonment. The margin above [`COMMIT_MAX_AGE`] covers
 /// clock drift and calls in flight.

@@ -18,11 +18,11 @@ pub const IN_LINE_BYTES: usize = 64 << 10;
 pub const DIGEST_QUEUE: usize = 2;
 /// How long a block waits at most to be digested together with those of other uploads. Its own upload goes on meanwhile.
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
-/// Tries of a write that replicas call outdated, each above the newest stamp seen.
+/// The maximum number of attempts of a write that conflicts with others. Each is stamped above the newest stamp seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
 /// Longest wait for this gateway's other conditional writes of the same row.
 pub const TURN_WAIT: Duration = Duration::from_secs(5);
-/// How long it is asked what became of a conditional write that got too few answers, and how often.
+/// How long the gateway polls for the outcome of a conditional write whose accept got no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest wait for buffer memory before a request is refused with "slow down".

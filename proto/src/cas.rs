@@ -4,7 +4,7 @@
 //! ```text
 //! let mut operation = Operation::new(…);
 //! let mut found = operation.prepare().await?;               // one round trip; may overlap the upload of the data
-//! while found == Found::Row {
+//! while found == StepOutcome::Row {
 //!     found = if holds(operation.row()) {
 //!         operation.write(rows(operation.stamp())).await?   // one round trip
 //!     } else {

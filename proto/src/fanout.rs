@@ -31,16 +31,16 @@ use hayloft_common::times::CALL_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often an operation starts over because the layout moved on under it.
+/// The retry limit of an operation that meets layout changes or nodes that are not ready.
 pub(crate) const MAX_EPOCH_RETRIES: usize = 14;
-/// Pause before it does because nodes were behind or not ready; doubled each time, up to the longest (5 s in all: a node
-/// that gets partitions back has dropped its old rows of them by then, unless there are very many).
+/// Backoff before a retry when nodes have an older layout or are not ready. The pauses add up to about 5 s, which is normally enough for a
+/// node that regains partitions to drop its old rows of them.
 const BEHIND: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
-/// How long an operation that has no quorum waits for one of the nodes that could not be reached: of two that restart one
-/// after the other, the first is back, and nobody has noticed yet.
+/// How long an operation without a quorum waits for an unreachable node to reconnect. During a rolling restart, the previous node may be
+/// back before this process has noticed.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why not enough nodes agreed.
+/// Why a quorum call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FanoutError<R = ()> {
     /// No layout has been applied: nothing can be stored yet.
@@ -58,7 +58,7 @@ pub enum FanoutError<R = ()> {
 }
 
 impl<R> FanoutError<R> {
-    /// The same, for callers who have no use for replies.
+    /// The same error without the replies.
     pub(crate) fn without_replies(self) -> FanoutError {
         match self {
             Self::NoLayout => FanoutError::NoLayout,
@@ -76,7 +76,7 @@ fn reasons(errors: &[(NodeId, RpcError)]) -> String {
     errors.iter().map(|(node, e)| format!("{}: {e}", node.short())).collect::<Vec<_>>().join("; ")
 }
 
-/// What a caller makes of one node's reply to a write.
+/// How the caller counts one node's reply to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Counts towards the quorum.
@@ -101,19 +101,19 @@ pub(crate) fn start<M: Message>(
     })
 }
 
-/// What errors said of the layout and of the nodes' state: whether the same may go well at once.
+/// What the errors of one attempt revealed about the layout and the nodes. It decides whether a retry may succeed.
 #[derive(Default)]
 pub(crate) struct Moves {
-    /// A newer one is known now: this try is for nothing.
+    /// A newer layout has been adopted, so this attempt is void.
     pub(crate) newer: bool,
-    /// A node does not know ours yet (it is being told), or is not ready for another reason.
+    /// A node has an older layout (it is being sent the current one), or is not ready for another reason.
     pub(crate) behind: bool,
     /// Nodes that could not be reached.
     away: Option<(Arc<Pool>, Vec<NodeId>)>,
 }
 
 impl Moves {
-    /// Takes in an error; learns the layout that it may carry.
+    /// Records an error, and adopts the newer layout if it carries one.
     pub(crate) async fn note(&mut self, cluster: &Arc<Cluster>, node: NodeId, error: &RpcError) {
         match error {
             RpcError::StaleEpoch { layout } => self.newer |= cluster.learn_encoded(layout).await,
@@ -128,7 +128,8 @@ impl Moves {
         }
     }
 
-    /// Whether a try that failed is worth another, after the pause that it takes. `done`: tries so far.
+    /// Whether a failed attempt should be retried. Sleeps for the backoff first, unless the layout has changed. `done` is the number of
+    /// attempts so far.
     pub(crate) async fn again(&self, done: usize) -> bool {
         if !self.newer && done < MAX_EPOCH_RETRIES && (self.behind || self.is_one_back().await) {
             tokio::time::sleep(BEHIND.wait(done as u32)).await;
@@ -148,11 +149,11 @@ impl Moves {
 /// Sends `message` (with `body`, unless empty) to every node of the write sets of `place`, and returns the replies
 /// that were there when a quorum of each set had accepted.
 ///
-/// A conflict at any node that answers before there is a quorum is a conflict of the whole.
+/// If any node returns a conflict error before a quorum is reached, the whole write fails.
 ///
-/// Once a node has refused, the caller has to try again above it anyway: nodes that are silent then are not waited for.
+/// After a rejection, the remaining nodes get only a short time to reply, because the caller can retry with a higher stamp.
 ///
-/// Dropping the future stops calls that are under way; nodes already asked may have written.
+/// Dropping the future cancels the calls in flight. Nodes that were already called may have stored the write.
 pub async fn write<M: Message>(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -163,7 +164,7 @@ pub async fn write<M: Message>(
     write_bounded(cluster, place, message, body, judge, None).await
 }
 
-/// As [`write()`] for a block with this reference; what is late holds no more than `late` lets it.
+/// As [`write()`], for a block and its reference. `late` bounds the memory held by calls that continue after the quorum.
 pub async fn write_bounded<M: Message>(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -218,7 +219,7 @@ pub async fn write_bounded<M: Message>(
         if !moves.newer && !rejected.is_empty() {
             return Err(FanoutError::Rejected { replies: rejected });
         }
-        // What is begun again much later could come behind the collection of a tombstone above it.
+        // A much later retry could arrive after a newer tombstone has been garbage collected, and resurrect the row.
         let is_late = cluster.env().now().saturating_sub(began) > CALL_DEADLINE;
         if is_late || !moves.again(tries).await {
             let wanted = tracker.wanted();
@@ -228,7 +229,7 @@ pub async fn write_bounded<M: Message>(
     Err(FanoutError::LayoutMoving)
 }
 
-/// The next answer to a write. `None`: no more, or none soon enough after a refusal.
+/// The next reply to a write. Returns `None` if no calls remain, or if `wait_for_all` is false and no node replies promptly.
 pub(crate) async fn next_write<R>(
     cluster: &Cluster,
     calls: &mut FuturesUnordered<Call<R>>,
@@ -238,11 +239,11 @@ pub(crate) async fn next_write<R>(
     if wait_for_all {
         return calls.next().await;
     }
-    // Twice: a write may take longer than the calls of which the usual time is known.
+    // Doubled, because a write may take longer than the calls from which the hedge delay is estimated.
     tokio::time::timeout(2 * hedge_delay(cluster, nodes, Class::Small), calls.next()).await.ok().flatten()
 }
 
-/// Lets the calls that a quorum did not wait for run to their end, within the bound for what they hold for these nodes.
+/// Finishes the calls that the quorum did not wait for in the background. `bound` limits the memory that they hold for `nodes`.
 pub(crate) fn finish_in_background<R: Send + 'static>(
     cluster: &Arc<Cluster>,
     mut calls: FuturesUnordered<Call<R>>,
@@ -280,21 +281,21 @@ pub fn read_early<M: Message>(cluster: &Arc<Cluster>, place: Hash, message: M) -
     EarlyRead { cluster, place, message, excuse: |_| None, round: None, rounds: 0 }
 }
 
-/// A quorum read under way. It makes progress only while one of its methods is awaited.
+/// A quorum read in progress. It advances only while one of its methods is awaited.
 pub struct EarlyRead<M: Message> {
     cluster: Arc<Cluster>,
     place: Hash,
     message: Arc<M>,
-    /// The reply that an error stands for.
+    /// Maps an error to a substitute reply, if it should count as one.
     excuse: fn(&RpcError) -> Option<M::Reply>,
     round: Option<Round<M::Reply>>,
     rounds: usize,
 }
 
-/// One try under one layout.
+/// One attempt under one layout.
 struct Round<R> {
     epoch: u64,
-    /// Still to be asked, nearest last.
+    /// The nodes not yet called, nearest last.
     waiting: Vec<NodeId>,
     tracker: Tracker,
     wanted: usize,
@@ -306,7 +307,7 @@ struct Round<R> {
 }
 
 impl<M: Message> EarlyRead<M> {
-    /// Takes some errors for replies: those that `excuse` answers.
+    /// Counts an error as a reply if `excuse` returns a substitute reply for it.
     #[must_use]
     pub fn excusing(mut self, excuse: fn(&RpcError) -> Option<M::Reply>) -> Self {
         self.excuse = excuse;
@@ -339,7 +340,7 @@ impl<M: Message> EarlyRead<M> {
         Ok(self.round.insert(round))
     }
 
-    /// Waits until there are `enough` replies (or the quorum, or no hope).
+    /// Waits until there are `enough` replies, or until a quorum is reached or has become impossible.
     async fn drive(&mut self, enough: usize) -> Result<(), FanoutError> {
         loop {
             if self.round.is_none() {
@@ -385,7 +386,7 @@ impl<M: Message> EarlyRead<M> {
         }
     }
 
-    /// The first reply there is. It may be stale: only the quorum's merge is the truth.
+    /// The first reply. It may be stale: only the merged replies of a quorum are authoritative.
     pub async fn first(&mut self) -> Result<(NodeId, &M::Reply), FanoutError> {
         self.drive(1).await?;
         let first = self.round.as_ref().and_then(|round| round.replies.first());
@@ -406,7 +407,7 @@ fn ask_next<M: Message>(cluster: &Arc<Cluster>, message: &Arc<M>, round: &mut Ro
     }
 }
 
-/// The next result; asks one more node whenever the ones asked are slower than usual.
+/// The next result. Sends a hedged request to one more node each time the hedge delay passes without one.
 async fn next_or_hedge<M: Message>(
     cluster: &Arc<Cluster>,
     message: &Arc<M>,
@@ -417,7 +418,7 @@ async fn next_or_hedge<M: Message>(
             return round.calls.next().await;
         }
         let hedge_delay = hedge_delay(cluster, &round.asked, M::CLASS);
-        // Biased: a result that is there beats the timer; the timer can't starve, since each result ends the wait.
+        // Biased, so that a ready result wins over the timer. The timer cannot starve, because any result ends the wait.
         tokio::select! { biased;
             result = round.calls.next() => return result,
             () = tokio::time::sleep(hedge_delay) => {
@@ -428,7 +429,7 @@ async fn next_or_hedge<M: Message>(
     }
 }
 
-/// How long the slowest of the nodes asked usually takes.
+/// The longest hedge delay among the nodes called.
 fn hedge_delay(cluster: &Cluster, asked: &[NodeId], class: Class) -> Duration {
     asked.iter().map(|node| cluster.hedge_delay(*node, class)).max().unwrap_or_default()
 }
@@ -446,14 +447,14 @@ fn suspect_silent<R>(
     }
 }
 
-/// One good answer, and the nodes whose answers were bad (they should be told).
+/// A valid reply, and the nodes that reported or returned a bad copy. The caller should notify those nodes.
 pub struct GoodReply<T> {
     pub value: T,
     pub bad: Vec<NodeId>,
 }
 
-/// Asks the replicas of `place`, nearest first, until `check` likes an answer; the next one is asked as soon as one
-/// fails or is slower than usual. `check` gets the reply and its whole body (at most `max_body` bytes).
+/// Calls the replicas of `place`, nearest first, until `check` accepts a reply. The next replica is called when the previous ones have
+/// failed or are slower than usual. `check` receives the reply and its whole body (at most `max_body` bytes).
 pub async fn any<M: Message, T>(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -464,7 +465,7 @@ pub async fn any<M: Message, T>(
     any_of(cluster, place, message, max_body, check, None).await
 }
 
-/// As [`any`], without asking this node itself: to repair what is lost here.
+/// As [`any`], but skips this node. Used to repair a local copy.
 pub async fn any_other<M: Message, T>(
     cluster: &Arc<Cluster>,
     place: Hash,

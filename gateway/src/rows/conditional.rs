@@ -102,7 +102,7 @@ pub(crate) struct ConditionalWrite {
     /// The client's condition, if it has one.
     condition: Option<Precondition>,
     key: String,
-    /// Held while this is the one write of the row that this gateway sends messages for.
+    /// Held during this write's turn, in which the gateway's other writes of the row wait.
     acting: Option<Acting>,
     turn: Turn,
     is_prepared: bool,
@@ -132,7 +132,7 @@ impl ConditionalWrite {
         }
     }
 
-    /// See [`hayloft_common::cas::Proposer::standing`].
+    /// See [`hayloft_common::cas::Proposer::row_stamp`].
     pub(crate) fn standing(&self) -> Stamp {
         self.operation.standing()
     }
@@ -161,8 +161,8 @@ impl ConditionalWrite {
 }
 
 impl ConditionalWrite {
-    /// Starts a write, and fails at once if its condition does. One round trip, or two; none if another write through this gateway has
-    /// just read the row.
+    /// Starts a write, and returns an error immediately if its condition is false. This normally takes one round trip, and more if the row
+    /// must be rewritten. A write with a condition skips the prepare if another write through this gateway has just read the row.
     pub(super) async fn begin(
         mut operation: Box<dyn Conditional>,
         condition: Option<Condition>,
@@ -242,7 +242,7 @@ impl ConditionalWrite {
         self.run(&mut plan).await.map(drop)
     }
 
-    /// The error for a write that others kept overtaking.
+    /// The error for a write that has used up its attempts on conflicts with other writers.
     pub(crate) fn contention(&self) -> DomainError {
         let maybe_written = self.operation.was_tried();
         self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
@@ -264,7 +264,7 @@ impl ConditionalWrite {
         Ok(self.status)
     }
 
-    /// Fails without a message if what another write through this gateway has established refutes the condition.
+    /// Fails without contacting any node if another write through this gateway has confirmed a state in which the condition is false.
     fn check_known(&mut self) -> Result<(), DomainError> {
         let Some(condition) = &self.condition else { return Ok(()) };
         if self.call.is_some() {
@@ -286,7 +286,8 @@ impl ConditionalWrite {
         self.evaluate(found, since, None).await
     }
 
-    /// Sends an attempt. `Open`: another writer came in between, and the next attempt is prepared.
+    /// Sends an attempt's rows. Returns `Open` if the attempt did not commit and the next one has been prepared. If there is no quorum, a
+    /// write with a condition polls for its outcome until `OUTCOME_TIMEOUT`.
     async fn accept(&mut self, rows: Vec<RowBytes>, etag: Option<&str>) -> Result<Status, DomainError> {
         let since = self.turn.now();
         self.first_sent.get_or_insert(since);
@@ -309,8 +310,9 @@ impl ConditionalWrite {
         status
     }
 
-    /// Interprets what a round found, and checks the client's condition on it. A failed condition is returned only once it is certain
-    /// that no attempt took effect. `since` is from before that round; `etag` is what its attempt would leave.
+    /// Interprets the result of a step, and checks the client's condition on the row. A failed condition is returned only once it is
+    /// certain that no attempt took effect. `since` is the value of `Turn::now` before the step, and `etag` is that of the object that its
+    /// attempt wrote.
     async fn evaluate(
         &mut self,
         mut found: StepOutcome,
@@ -376,7 +378,7 @@ impl ConditionalWrite {
 
     fn failed(&self, error: ConditionalError) -> DomainError {
         match (DomainError::from(error), &self.condition) {
-            // Nothing was written, and a client with a condition wants to read again before it retries.
+            // Nothing was written. A client with a condition should read the object again before it retries.
             (DomainError::Contention, Some(_)) => DomainError::Conflict,
             (DomainError::Locked { why, .. }, _) => DomainError::Locked { key: self.key.clone(), why },
             (error, _) => error,

@@ -100,31 +100,31 @@ pub trait Conditional: Send + Sync {
     /// The row as a quorum holds it, tombstones included.
     fn row(&self) -> Option<&CasRow>;
 
-    /// What the row to be written must be stamped with.
+    /// The ballot of the current attempt. The new row must carry it as its stamp.
     fn stamp(&self) -> Stamp;
 
-    /// See [`hayloft_common::cas::Proposer::standing`].
+    /// See [`hayloft_common::cas::Proposer::row_stamp`].
     fn standing(&self) -> Stamp;
 
-    /// Whether some node may hold the row of an earlier try: the next one then needs a version id of its own.
+    /// Whether some node may hold the row of an earlier attempt. If so, the next attempt cannot reuse an unversioned version id.
     fn was_tried(&self) -> bool;
 
     /// See [`hayloft_proto::cas::Operation::withdraw`].
     fn withdraw(&mut self, rows: Vec<ObjectRow>);
 
-    /// Says which call of a client this is, before anything else: see [`hayloft_common::cas::IdempotencyToken`].
+    /// Sets the request's idempotency token. Call this before `prepare`. See [`hayloft_common::cas::IdempotencyToken`].
     fn mark(&mut self, mark: IdempotencyToken);
 
     /// See [`hayloft_common::cas::Proposer::may_repeat`].
     fn may_repeat(&mut self);
 
-    /// Finds out what is there. 1 R.
+    /// Runs the prepare phase, which reads the current row. One round trip.
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
 
-    /// The condition holds: writes the row, and rows of the same partition that go along. 1 R.
+    /// Writes the row and its companion rows, after the caller has found that the condition holds. One round trip.
     async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError>;
 
-    /// The condition fails. 0 R, or 1.
+    /// Makes a failed condition final. No message if the row is settled, otherwise a round trip to rewrite it.
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
 }
 
@@ -173,12 +173,11 @@ pub trait Store: Send + Sync + 'static {
         rows: Vec<RowBytes>,
     ) -> Result<Wrote, StoreError>;
 
-    /// A plain write of rows of one partition, all stamped `stamp`, the first of which (at least) can be written
-    /// conditionally. 1 R.
+    /// A plain write of rows of one partition, all stamped `stamp`. At least the first row must support conditional writes. One round trip.
     async fn put_rows(&self, place: Hash, stamp: Stamp, rows: Vec<RowBytes>) -> Result<Put, StoreError>;
 
-    /// A conditional write of one row, above `floor`. `wanted`: what the condition asks for, as far as nodes can tell.
-    /// `tried`: the plain write that this carries on.
+    /// Creates a conditional write of one row, with a ballot above `floor`. `wanted` is the part of the condition that nodes can check.
+    /// `tried` is the refused plain write that it continues, if any.
     fn conditional(
         &self,
         clock: &HybridClock,

@@ -1,7 +1,7 @@
-//! Conditional writes: what a proposer asks of the replicas of one row (`common::cas`).
+//! The messages of conditional writes, which a proposer sends to the replicas of one row (`common::cas`).
 //!
-//! Both phases check the layout's epoch, and are refused at another: a try whose phases were at different epochs would
-//! count nodes of different sets.
+//! A node refuses both phases unless they carry its layout epoch. An attempt whose phases ran at different epochs would count its quorums
+//! over different replica sets.
 
 use super::message;
 use super::table::{ReadRow, RowBytes};
@@ -10,51 +10,51 @@ use hayloft_common::layout::Partition;
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// Most entries of one [`Promises`].
+/// The maximum number of entries in one [`Promises`] page.
 pub const MAX_PROMISES: usize = 1000;
 
-/// First phase: take nothing below `ballot` from now on, and tell what is stored.
+/// Phase 1 (prepare): asks the replica to refuse all writes below `ballot` from now on, and to return its row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareRow {
     pub row: ReadRow,
     pub ballot: Stamp,
-    /// Promise nothing if what is stored is not that.
+    /// If the stored row does not match, the replica returns it without making a promise.
     pub wanted: Wanted,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrepareRowReply {
     pub reply: Prepared,
-    /// The encoded row with its detail, tombstones included. None of this with a refusal.
+    /// The encoded row with its detail, which may be a tombstone. `None` if there is no row or the ballot was refused.
     pub row: Option<serde_bytes::ByteBuf>,
-    /// Without a row: how new the tombstones were that have been collected.
+    /// If there is no row: the stamp up to which tombstones may have been garbage collected.
     pub floor: Stamp,
     pub lineage: Lineage,
-    /// Rows that were written along with this one when it was accepted here, as they are now.
+    /// The current state of the companion rows that this replica stored in one transaction with the row.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub companion_rows: Vec<RowBytes>,
 }
 
-/// Second phase: store rows, all or none, in one transaction.
+/// Phase 2 (accept): asks the replica to store the rows in one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptRow {
     pub ballot: Stamp,
-    /// What the row was judged on.
+    /// The state of the row on which the condition was evaluated.
     pub base: RowStamp,
     pub lineage: Lineage,
-    /// First the row itself, stamped with the ballot; then rows of the same partition that go along, which are merged. Those that have
-    /// another stamp belong to an earlier try, or tell nodes that may have missed it what is there.
+    /// The target row, stamped with the ballot, followed by companion rows of the same partition, which are merged. A companion with
+    /// another stamp comes from an earlier attempt, or repeats existing state for replicas that may have missed it.
     pub rows: Vec<RowBytes>,
 }
 
-/// These ballots were never used, and never will be.
+/// Releases the promises for ballots that the proposer has not used and never will.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleasePromises {
     pub row: ReadRow,
     pub ballots: Vec<Stamp>,
 }
 
-/// The promises of a partition, from a stored key on: for a node that completes its copy.
+/// Reads a page of a partition's promises, starting at the stored key `from`. Sent by a node that is copying the partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPromises {
     pub partition: Partition,
@@ -66,7 +66,7 @@ pub struct ReadPromises {
 pub struct Promises {
     /// Stored keys, and encoded acceptors.
     pub entries: Vec<(serde_bytes::ByteBuf, serde_bytes::ByteBuf)>,
-    /// The key to go on from; `None`: that was all.
+    /// The key at which the next page starts, or `None` on the last page.
     pub next: Option<serde_bytes::ByteBuf>,
 }
 

@@ -1,4 +1,4 @@
-//! Which directories a block store uses, and how it works.
+//! Configuration of the block store and its data directories.
 
 use super::error::OpenError;
 use super::index::DiskId;
@@ -15,8 +15,8 @@ pub struct DiskConfig {
     pub capacity: Option<u64>,
     /// Takes no new blocks and no deletions.
     pub read_only: bool,
-    /// The disk this node knew at this path. If the directory then has no marker, the disk is taken offline
-    /// as not mounted; without this it would be taken for a new one.
+    /// The id of the disk previously seen at this path. If it is set and the directory has no marker, the disk is considered unmounted and
+    /// taken offline, instead of being initialized as a new one.
     pub known_as: Option<DiskId>,
 }
 
@@ -32,29 +32,29 @@ impl DiskConfig {
     }
 }
 
-/// What a block is written for.
+/// Why a block is being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// To be kept: nobody is expected to read it here soon.
+    /// Storage only: no read on this node is expected soon.
     Keep,
-    /// To be read here soon: its bytes stay in the page cache.
+    /// A read on this node is expected soon, so the data stays in the page cache.
     Read,
-    /// It lies on this disk already and is moved to free space: it may use the reserve.
+    /// The block is already on this disk and is being moved to reclaim space, so it may use the reserve.
     Upkeep,
 }
 
-/// How the store works; sizes in bytes.
+/// Settings of the block store. Sizes are in bytes.
 #[derive(Debug, Clone)]
 pub struct BlockConfig {
     /// Envelopes shorter than this are packed.
     pub pack_below: usize,
-    /// Packed envelopes from this length on leave a hole when they are deleted; shorter ones wait for compaction.
+    /// Deleting a packed envelope of at least this length punches a hole in its segment. Shorter ones are reclaimed by compaction.
     pub punch_from: usize,
     /// A segment takes no more records once it is this long.
     pub segment_size: u64,
     /// Off: nothing is synced; a crash may lose acknowledged blocks.
     pub data_fsync: bool,
-    /// Whether `put` hashes the plain block; lengths and checksums are always dealt with.
+    /// Whether `put` verifies the hash of the uncompressed block. Lengths and checksums are handled in either case.
     pub verify_on_put: bool,
     /// Free space below which a disk counts as full.
     pub disk_reserve: u64,

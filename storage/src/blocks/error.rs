@@ -1,4 +1,4 @@
-//! What can go wrong with blocks, and what to do about it.
+//! Errors of the block store.
 
 use super::format::FormatError;
 use super::index::DiskId;
@@ -57,8 +57,8 @@ impl BlockError {
     }
 }
 
-/// Why the data directories are refused when the daemon starts. Each is a mistake of configuration that a
-/// person must settle; a disk that merely fails is not an error here (see `DiskStats::health`).
+/// Why the data directories are rejected at startup. Each is a configuration error that the operator must fix. A failing disk is not an
+/// error here (see `DiskStats::health`).
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("no data directory is configured: set data_dir")]

@@ -1,5 +1,5 @@
-//! Where each block lies. The index itself is kept by the daemon in its metadata engine; here are its
-//! entries, their bytes, and the lookups the block store needs.
+//! The block index, which maps hashes to locations on disk. The daemon keeps it in the metadata engine. This module defines the entries,
+//! their encoding, and the lookups that the block store needs.
 //!
 //! Rule for the caller: a block's entry is committed only after `put` returned its location, and removed
 //! (durably) before `delete` is called for it. So an entry always names bytes that were synced, and what
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A data directory of this node, drawn at random when it is first used and kept in its marker.
+/// The id of a data directory. It is chosen at random on first use and stored in the directory's marker file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskId(pub u32);
 
@@ -27,7 +27,7 @@ impl fmt::Debug for DiskId {
     }
 }
 
-/// Where on a disk a block lies.
+/// A block's address on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskAddress {
     /// The record starts at `offset` bytes in the segment file.
@@ -36,12 +36,12 @@ pub enum DiskAddress {
     Plain,
 }
 
-/// Where a block lies and how long its envelope is, in bytes.
+/// A block's disk and address, and the length of its envelope in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub disk: DiskId,
     pub place: DiskAddress,
-    /// Of a plain file only an indication: it may have been replaced by another envelope of the block.
+    /// Only a hint for a block in its own file, which may have been replaced by another envelope of the same block.
     pub len: u32,
 }
 

@@ -1,8 +1,8 @@
 //! The marker file of a data directory, `hayloft-disk`: which cluster, node and disk it belongs to.
 //!
-//! A directory without a marker is taken into use only when it is empty, and never when this node already
-//! knew a disk there: that would be an unmounted disk, and its blocks would seem lost. The marker is
-//! written last, by rename, so a directory that has one is complete.
+//! A directory without a marker is initialized only if it is empty and this node has never seen a disk at that path. Otherwise an unmounted
+//! disk would be taken for a new one, and its blocks would appear lost. The marker is written last, by rename, so a directory that has one
+//! is complete.
 
 use super::error::OpenError;
 use super::format::{BLOCKS, FORMAT, HEADER, SEGMENTS, TMP, crc32c};
@@ -16,10 +16,10 @@ use std::io;
 pub const MARKER: &str = "hayloft-disk";
 const MARKER_TMP: &str = "hayloft-disk.tmp";
 const WHAT: &str = "Hayloft data directory; do not edit or remove";
-/// No marker is longer, in bytes.
+/// The maximum size of a marker, in bytes.
 const MAX_MARKER: usize = 4096;
 
-/// Whose data directories these are.
+/// The cluster and node that own the data directories.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
@@ -37,7 +37,7 @@ struct Marker {
     crc: u32,
 }
 
-/// Only this much of a marker is promised for every future format.
+/// The only field that every future marker format is guaranteed to have.
 #[derive(Deserialize)]
 struct MarkerFormat {
     format: u16,
@@ -46,11 +46,11 @@ struct MarkerFormat {
 /// Why a data directory cannot be used.
 #[derive(Debug)]
 pub(super) enum MarkerFault {
-    /// A mistake a person must settle: the daemon does not start.
+    /// A configuration error that the operator must fix. The daemon does not start.
     Refused(OpenError),
     /// The disk fails, or is not there: the daemon starts without it.
     Failed(String),
-    /// There is a marker, and it can't be read.
+    /// The marker exists but is corrupt.
     Damaged(String),
 }
 
@@ -158,8 +158,8 @@ fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
     Ok(first_file(disk, BLOCKS)?.is_some())
 }
 
-/// Makes a directory of another node of this cluster, which is gone for good, one of this node's. Returns whose it was, if
-/// it was another's. Nobody may use it meanwhile.
+/// Reassigns a directory from a permanently lost node of this cluster to this node. Returns the previous owner, if it was another node. The
+/// directory must not be in use.
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
     let failed = |error: MarkerFault| error.for_operator(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
@@ -181,7 +181,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
     let damaged = |e: serde_json::Error| MarkerFault::Damaged(e.to_string());
     let MarkerFormat { format } = serde_json::from_slice(&bytes[..len]).map_err(damaged)?;
     if format != u16::from(FORMAT) {
-        // One flipped bit in that number is not a newer program.
+        // Use the checksum to tell a corrupt format number from a newer format.
         let as_ours = serde_json::from_slice::<Marker>(&bytes[..len]);
         if as_ours.is_ok_and(|marker| {
             let marker = Marker { format: u16::from(FORMAT), ..marker };
@@ -195,7 +195,7 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
     serde_json::from_slice(&bytes[..len]).map(Some).map_err(damaged)
 }
 
-/// Takes an empty directory into use under the name `id`.
+/// Initializes an empty directory as disk `id`.
 pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     disk.create_dir("")?;
     need_empty(disk)?;

@@ -10,15 +10,13 @@
 //!   holds up only its own blocks;
 //! - *not fatal*: a disk that fails, fills up or is read-only is passed over and reported.
 //!
-//! The store does not know which blocks are wanted: it keeps no index of its own. `put` returns a
-//! location, which the caller commits; `get` and `delete` take it back (rules at the head of `index.rs`).
-//! Calls for one hash are harmless together, except that the caller must not delete a location while it
-//! puts the same block.
+//! The store keeps no index, so it does not know which blocks are needed. `put` returns a location, which the caller commits and later
+//! passes to `get` and `delete` (see the rules in `index.rs`). Concurrent calls for one hash are safe, except that the caller must not
+//! delete a location while it puts the same block.
 //!
-//! All disk work runs in blocking threads. One exception: a short block that is in the page cache, of a
-//! segment already open, is read on the spot (a cached 4 KiB read costs 2 µs, a thread hop several times
-//! that); the read asks the kernel not to wait, so a cold disk never blocks the runtime. Opening a large
-//! block's file may wait for the disk, so those always go to a thread, one hop for the whole read.
+//! All disk I/O runs on blocking threads, with one exception: a short block in the page cache is read inline if its segment is already
+//! open. A cached 4 KiB read takes 2 µs, and a thread switch several times that. The read is non-blocking, so a cache miss never stalls the
+//! runtime. Opening a large block's file may wait for the disk, so the whole read of such a block runs in one blocking task.
 
 mod config;
 pub mod disk_health;
@@ -77,7 +75,7 @@ struct Absent {
 
 type Volumes = BTreeMap<DiskId, Arc<Volume>>;
 
-/// The disks as they are; changed only by `watch.rs`.
+/// The current set of disks. Only `watch.rs` changes it.
 struct Disks {
     volumes: Volumes,
     absent: Vec<Absent>,
@@ -88,7 +86,7 @@ struct Inner {
     config: Arc<BlockConfig>,
     identity: Identity,
     disks: RwLock<Disks>,
-    /// How often a directory of which parts were gone was opened again under its old name.
+    /// How often a partly deleted directory has been reopened under its old disk id.
     reopened: AtomicU64,
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
@@ -96,7 +94,7 @@ struct Inner {
     metrics: OnceLock<BlockMetrics>,
 }
 
-/// Blocks that are remembered as unreadable.
+/// The maximum number of blocks remembered as unreadable.
 const MAX_UNREADABLE: usize = 1 << 16;
 
 /// The blocks of this node. Cheap to clone.
@@ -104,8 +102,8 @@ const MAX_UNREADABLE: usize = 1 << 16;
 pub struct BlockStore(Arc<Inner>);
 
 impl BlockStore {
-    /// Opens the data directories and marks new ones. Blocks its thread. An error is a mistake in the configuration; disks
-    /// that merely fail are taken offline. What they hold is not known yet: [`BlockStore::count`].
+    /// Opens the data directories and writes markers into new ones. Blocks its thread. Only configuration errors are returned; a failing
+    /// disk is taken offline. Disk usage is unknown until [`BlockStore::count`] has run.
     pub fn open(
         disks: Vec<DiskConfig>,
         identity: Identity,
@@ -150,13 +148,12 @@ impl BlockStore {
         Ok(Self(Arc::new(Inner { env, config, identity, disks, reopened, unreadable, counted, metrics })))
     }
 
-    /// Counts from now on. Once.
+    /// Starts recording metrics. Only the first call has an effect.
     pub fn observe(&self, metrics: BlockMetrics) {
         let _ = self.0.metrics.set(metrics);
     }
 
-    /// Counts again what the index says the disks hold (after a rebuild). Not while blocks are put or
-    /// deleted. Blocks its thread.
+    /// Recomputes disk usage from the index, after a rebuild. Must not run concurrently with puts or deletes. Blocks its thread.
     pub fn recount(&self, index: &dyn BlockIndex) {
         for volume in self.0.disks.read().volumes.values() {
             volume.usage.lock().forget_live();
@@ -164,14 +161,13 @@ impl BlockStore {
         self.count(index);
     }
 
-    /// Whether it is known what the disks hold. Until then they seem emptier than they are, and a configured capacity may be
-    /// exceeded by what is put meanwhile.
+    /// Whether disk usage has been counted. Until then, the disks appear emptier than they are, and puts may exceed a configured capacity.
     pub fn is_counted(&self) -> bool {
         self.0.counted.load(Ordering::Acquire)
     }
 
-    /// Counts what the index says the disks hold: the index as it was when the store was opened. Blocks may be put and deleted
-    /// meanwhile. Once. Blocks its thread.
+    /// Computes disk usage from `index`, which must be the index as it was when the store was opened. Puts and deletes may run
+    /// concurrently. Call this once. Blocks its thread.
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
         index.for_each(&mut |_, location| {
@@ -229,7 +225,7 @@ impl BlockStore {
         len < self.0.config.pack_below
     }
 
-    /// Whether what was put is durable.
+    /// Whether puts are synced to disk (`data_fsync`).
     pub fn syncs(&self) -> bool {
         self.0.config.data_fsync
     }
@@ -298,21 +294,20 @@ impl BlockStore {
         .await
     }
 
-    /// Whether the disk failed to read a block lately, though it may read others. That is forgotten then: the caller writes
-    /// the block anew.
+    /// Whether a read of this block recently failed with an I/O error. Clears that record, so the caller must write the block again.
     pub fn take_unreadable(&self, hash: &Hash) -> bool {
         self.0.unreadable.lock().remove(hash)
     }
 
-    /// Whether the disk of a location is in use and may be read; asks no disk. A put may be answered from an
-    /// existing entry only if so: an entry on a lost or failed disk is no copy.
+    /// Whether a location's disk is online and readable. Does no I/O. A put may be deduplicated against an existing index entry only if
+    /// this is true.
     pub fn is_readable(&self, location: &Location) -> bool {
         self.volume(location).is_ok_and(|volume| volume.health().takes_reads())
     }
 
-    /// Frees a block. Its index entry must be gone, durably, and no other entry may name the same place
-    /// (see [`Location::same_place`]). Not durable itself: after a crash the bytes may be back, without
-    /// an entry. A block that is not there is no error. Once for each location: packed blocks are counted.
+    /// Frees a block's space. Its index entry must have been removed durably, and no other entry may name the same place (see
+    /// [`Location::same_place`]). The deletion is not synced, so a crash may leave the data as an orphan. A missing block is not an error.
+    /// Call this only once per location, because it updates the usage counters.
     pub async fn delete(&self, hash: &Hash, location: &Location) -> Result<(), BlockError> {
         let volume = self.volume(location)?;
         volume.usage.lock().remove(location);
@@ -375,7 +370,7 @@ impl BlockStore {
         self.0.env.run_blocking(work).await.map_err(|_| BlockError::Stopping)?
     }
 
-    /// Refuses bytes that do not belong to the hash: a node must never hold them under that name.
+    /// Rejects data that does not match the hash, so that a node never stores it under that hash.
     async fn verify(&self, hash: Hash, envelope: &Bytes) -> Result<(), BlockError> {
         if !self.0.config.verify_on_put {
             return Ok(());
@@ -397,7 +392,7 @@ impl BlockStore {
     async fn writable(&self, hash: &Hash) -> Result<Vec<Arc<Volume>>, BlockError> {
         let mut order = self.order(hash);
         if order.is_empty() {
-            // A full disk may have been freed by others.
+            // Another process may have freed space on a full disk.
             self.refresh().await?;
             order = self.order(hash);
         }
@@ -471,8 +466,8 @@ impl BlockStore {
     }
 }
 
-/// The one who packs what waits on a disk. Should it be dropped before or while it runs (the node stops,
-/// or the work panics), those who wait are told.
+/// The group commit leader, which writes a disk's queued blocks. If it is dropped before it finishes, because the node stops or the task
+/// panics, the waiting puts fail.
 struct Leader {
     volume: Arc<Volume>,
     finished: bool,

@@ -1,9 +1,8 @@
 //! Which disk takes a new block: rendezvous hashing weighted by capacity.
 //!
-//! Pure. Each disk draws a number for each block from the two names, in proportion to its weight; the
-//! highest wins. So adding or losing a disk changes the answer only for the blocks that the disk wins or
-//! held, in proportion to its capacity. Callers offer only disks that take writes; the further ones of
-//! the order are the fallbacks when the first fails.
+//! Each disk gets a pseudo-random score from the block's hash and the disk's id, scaled by its weight, and the highest score wins. Adding
+//! or removing a disk therefore moves only that disk's share of the blocks. Callers pass only writable disks, and fall back to the next in
+//! the order when a write fails. This module does no I/O.
 
 use super::index::DiskId;
 use hayloft_common::hash::Hash;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What failed: it decides what becomes of the disk.
+/// Whether a write or a sync failed. The two affect the disk's health differently.
 #[derive(Debug)]
 pub(super) enum WriteError {
     Write(io::Error),
@@ -85,8 +85,7 @@ pub(super) fn clear_tmp(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs of directories, shared: those who come while a sync of their directory runs wait for the next
-/// one, which serves them all.
+/// Group commit for directory syncs. Callers that arrive during a sync of their directory wait for the next one, which covers them all.
 #[derive(Default)]
 struct DirSync {
     rounds: Mutex<BTreeMap<String, Round>>,

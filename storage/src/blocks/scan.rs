@@ -1,8 +1,7 @@
 //! Finding blocks without the index: every record of every disk, in the order they were written.
 //!
-//! For rebuilding a lost index, and for finding bytes that no index entry names. Packed records are
-//! checked payload and all; of large blocks the header and length (their files get their names only
-//! once whole), or all with [`ScanDepth::Full`].
+//! Scans rebuild a lost index and find orphaned blocks. Packed records are verified including their payload. For large blocks, only the
+//! header and length are checked unless the depth is [`ScanDepth::Full`], because their files get their final names only once complete.
 //!
 //! A block may be found more than once (it was deleted and put again, or lies on two disks): the last
 //! find on a disk is the newest. Blocks that were deleted but not yet compacted are found too; they have
@@ -90,7 +89,7 @@ impl Iterator for RedoRecords {
                 self.0.work.clear();
                 return Some(Err(error));
             }
-            // A redo record is known when the record behind it is read, and the last has none.
+            // A redo record follows its block and is not a scan item, so it may be queued by the same call that ends the scan.
             let at_end = self.0.next().is_none();
             if at_end
                 && self.0.failed.is_none()
@@ -110,7 +109,7 @@ pub struct Scan {
     max_stored: usize,
     /// Files up to this path are passed over.
     after: Option<String>,
-    /// Those found, if they are wanted.
+    /// The redo records found so far, if the caller wants them.
     redo_records: Option<VecDeque<StoredRedo>>,
     /// The last error of a disk.
     failed: Option<io::Error>,
@@ -283,8 +282,8 @@ impl Scan {
     fn directory(&mut self, volume: &Arc<Volume>, dir: &str) -> io::Result<()> {
         let entries = volume.disk.list(dir)?;
         if !entries.is_empty() && volume.health().takes_deletions() && self.depth != ScanDepth::Names {
-            // What only a killed process renamed is visible now, and must not vanish once found. (Of names alone nobody makes
-            // index entries.)
+            // A killed process may have renamed a file without syncing the directory. Sync it, so that a file that gets an index entry
+            // cannot vanish in a power cut. A scan of names only is never used to create index entries.
             volume.disk.sync_dir(dir)?;
         }
         for entry in entries.into_iter().rev() {

@@ -1,4 +1,4 @@
-//! What is known of each disk, for operators and metrics.
+//! Per-disk statistics for operators and metrics.
 
 use super::disk_health::Health;
 use super::index::DiskId;
@@ -6,7 +6,7 @@ use super::volume::Volume;
 use serde::Serialize;
 use std::sync::atomic::Ordering;
 
-/// What is known of one disk.
+/// The statistics of one disk.
 #[derive(Debug, Clone, Serialize)]
 pub struct DiskStats {
     /// `None` if the disk could not be identified.
@@ -20,11 +20,11 @@ pub struct DiskStats {
     pub weight: u64,
     /// Blocks in the index.
     pub blocks: u64,
-    /// Bytes of them on disk.
+    /// The size of those blocks on disk.
     pub live_bytes: u64,
     /// Bytes of deleted packed blocks, freed by compaction.
     pub dead_bytes: u64,
-    /// Damaged copies met since the daemon started.
+    /// Corrupt copies found since the daemon started.
     pub corrupt: u64,
     pub health: Health,
     /// The file system, unless a capacity is configured. Directories on the same one share its space.
@@ -33,7 +33,7 @@ pub struct DiskStats {
 }
 
 pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
-    // A disk that hangs is not asked.
+    // Do not query a hung disk.
     let asked = if volume.health() == Health::Hanging { None } else { volume.refresh() };
     let (space, available) = asked.unwrap_or_default();
     let usage = volume.usage.lock().clone();
@@ -52,7 +52,7 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
     }
 }
 
-/// Of a configured disk that is not in use.
+/// The statistics of a configured disk that is not in use.
 pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> DiskStats {
     DiskStats {
         id,

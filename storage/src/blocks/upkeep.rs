@@ -1,8 +1,8 @@
-//! What the workers that look after blocks need of the store: to read a disk piece by piece, to move blocks between
-//! disks, to find and remove segments with dead bytes, to free what no index entry names.
+//! Maintenance operations for the background workers: scanning a disk incrementally, moving blocks between disks, finding and removing
+//! segments with dead space, and freeing orphaned blocks.
 //!
-//! The store does not know the index: whoever removes something here must have made sure, under the block's lock, that
-//! no entry names it, and that none is about to (`workers/disks/compaction.rs` says how).
+//! The store has no access to the index. Before removing anything, the caller must ensure under the block's lock that no index entry refers
+//! to it or is about to (see `workers/disks/compaction.rs`).
 
 use super::disk_health::Health;
 use super::error::BlockError;
@@ -51,7 +51,7 @@ impl BlockStore {
             .collect()
     }
 
-    /// The disk on which a block should lie: the first that takes writes now.
+    /// The preferred disk for a block: the first writable one in placement order.
     pub fn preferred(&self, hash: &Hash) -> Option<DiskId> {
         self.order(hash).first().map(|volume| volume.id)
     }
@@ -103,21 +103,21 @@ impl BlockStore {
         volume.is_present(hash, location).map_err(|error| BlockError::io(&volume.name, "look up", &error))
     }
 
-    /// Counts a location as no longer used, whose bytes stay where they are.
+    /// Subtracts a location from the disk's live usage, without deleting its data.
     pub fn forget(&self, location: &Location) {
         if let Ok(volume) = self.volume(location) {
             volume.usage.lock().remove(location);
         }
     }
 
-    /// Counts a location that the index names, and did not when it was counted.
+    /// Adds a location to the disk's live usage, for an index entry that did not exist when usage was counted.
     pub fn remember(&self, location: &Location) {
         if let Ok(volume) = self.volume(location) {
             volume.usage.lock().add(location);
         }
     }
 
-    /// Has the disks made ready for the next blocks, where that pays and nobody puts any now.
+    /// Starts preallocation in the background on the disks that are idle and benefit from it.
     pub fn preallocate(&self) {
         for volume in self.0.disks.read().volumes.values().cloned() {
             if !volume.is_preallocating.swap(true, Ordering::AcqRel) {
@@ -129,19 +129,19 @@ impl BlockStore {
         }
     }
 
-    /// Where the packed blocks of a disk end: what is put from now on lies behind. May wait for the disk.
+    /// The end of a disk's packed blocks. All later puts are stored after it. May wait for the disk.
     pub async fn end(&self, disk: DiskId) -> Result<Location, BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || Ok(volume.end())).await
     }
 
-    /// The redo records of a disk from a place on that [`BlockStore::end`] gave, or a block's location.
+    /// The redo records of a disk, starting at a position from [`BlockStore::end`] or at a block's location.
     pub fn redo_records_from(&self, from: &Location) -> Result<RedoRecords, BlockError> {
         let volume = self.volume(from)?;
         RedoRecords::new(&volume, from.place).map_err(|error| BlockError::io(&volume.name, "list", &error))
     }
 
-    /// Leaves the disks as they should lie there while the node does not run. Nothing may be put any more. Blocks its thread.
+    /// Prepares the disks for shutdown by truncating unused preallocated space. No put may follow. Blocks its thread.
     pub fn close(&self) {
         let volumes = self.0.disks.read().volumes.clone();
         for volume in volumes.values() {
@@ -149,7 +149,7 @@ impl BlockStore {
         }
     }
 
-    /// What each segment of a disk holds; what compaction chooses by.
+    /// The usage of each segment of a disk, from which compaction chooses its candidates.
     pub fn segments(&self, disk: DiskId) -> BTreeMap<u32, SegmentUsage> {
         self.volume_of(disk).map(|volume| volume.usage.lock().segments()).unwrap_or_default()
     }
@@ -160,7 +160,7 @@ impl BlockStore {
         self.blocking(move || Ok(volume.appending())).await
     }
 
-    /// Lets nothing be appended to a segment any more. Puts that are under way may still lie in it.
+    /// Closes a segment to further appends. It may still contain puts that have no index entry yet.
     pub async fn seal(&self, disk: DiskId, segment: u32) -> Result<(), BlockError> {
         let volume = self.volume_of(disk)?;
         self.blocking(move || {
@@ -204,7 +204,7 @@ impl BlockStore {
         Ok(Scan::directory_of(volume, format!("{BLOCKS}/{first:02x}"), depth, self.0.config.max_stored))
     }
 
-    /// As [`BlockStore::scan_files`], read in full, from the block behind `after` on.
+    /// As [`BlockStore::scan_files`], but reads the blocks in full and starts with the one that follows `after`.
     pub fn scan_files_after(&self, disk: DiskId, first: u8, after: Option<Hash>) -> Result<Scan, BlockError> {
         let volume = self.volume_of(disk)?;
         let dir = format!("{BLOCKS}/{first:02x}");

@@ -1,13 +1,12 @@
-//! What lies on a disk, counted in memory: what the index says when the store is opened, and what was put and deleted since.
-//! The two come together in any order, so parts may be below zero as long as the index is being counted. Bytes are those on
-//! disk, headers and padding included.
+//! In-memory accounting of a disk's usage: the index's contents when the store was opened, plus later puts and deletes. The initial count
+//! runs concurrently with those, so counters may be negative until it has finished. Sizes are on-disk sizes, including headers and padding.
 
 use super::format::{HEADER, record_size};
 use super::index::{DiskAddress, Location};
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-/// One segment: what the file takes and what of it is still in the index. The rest is dead.
+/// The size of a segment file, and how much of it the index still refers to. The rest is dead space.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SegmentUsage {
     pub file_bytes: u64,
@@ -67,14 +66,14 @@ impl Usage {
         self.segments.remove(&segment);
     }
 
-    /// What a walk through a segment found live in it.
+    /// Sets a segment's live counts to the result of a scan.
     pub(super) fn set_live(&mut self, segment: u32, live_blocks: u64, live_bytes: u64) {
         if let Some(usage) = self.segments.get_mut(&segment) {
             usage.live = Live { blocks: live_blocks as i64, bytes: live_bytes as i64 };
         }
     }
 
-    /// Forgets what is live, before counting it again.
+    /// Resets the live counts before a recount.
     pub(super) fn forget_live(&mut self) {
         self.plain = Live::default();
         for segment in self.segments.values_mut() {
@@ -98,7 +97,7 @@ impl Usage {
                 let change = Live { blocks, bytes: blocks * record_size(len) as i64 };
                 match self.segments.get_mut(&segment) {
                     Some(segment) => segment.live += change,
-                    // Of a segment that is gone nothing is left to be deleted.
+                    // The segment has been removed, so there is nothing to subtract from.
                     None if blocks < 0 => {}
                     None => self.segments.entry(segment).or_default().live += change,
                 }

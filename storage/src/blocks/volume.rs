@@ -30,7 +30,7 @@ const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
 /// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
 const LITTLE_USED: (u64, u64) = (64, 96 << 20);
 
-/// What a packed put waits for, and its share of the write queue.
+/// The reply channel of a packed put, and its share of the write queue.
 pub(super) struct Ticket {
     pub(super) reply: oneshot::Sender<Result<Location, BlockError>>,
     pub(super) queue_space: OwnedSemaphorePermit,
@@ -48,10 +48,10 @@ pub(super) struct Volume {
     identity: Identity,
     /// The file system that the directory was on when it was opened.
     pub(super) file_system: Option<u64>,
-    /// A look at the disk is under way, and how many more were due meanwhile.
+    /// Whether a disk check is running, and how many more have fallen due meanwhile.
     pub(super) looking: AtomicBool,
     pub(super) missed_checks: AtomicU32,
-    /// Tries to take the disk back into use since it was gone.
+    /// Attempts to bring the disk back online since it went missing.
     pub(super) revivals: AtomicU32,
     pub(super) config: Arc<BlockConfig>,
     monitor: Mutex<Monitor>,
@@ -66,8 +66,8 @@ pub(super) struct Volume {
     pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
     pub(super) corrupt: AtomicU64,
-    /// Permits for reads, for writes of large blocks, and for bytes waiting to be written. They are held by the
-    /// work itself, not by who waits for it: a caller that gave up does not free a thread that hangs in the disk.
+    /// Permits for reads, for writes of large blocks, and for queued bytes. The blocking task holds them, not its caller, because
+    /// cancelling the caller does not free a thread that is stuck in disk I/O.
     pub(super) reads: Arc<Semaphore>,
     pub(super) writes: Arc<Semaphore>,
     pub(super) queue_space: Arc<Semaphore>,
@@ -168,7 +168,7 @@ impl Volume {
         self.monitor.lock().is_gone()
     }
 
-    /// Looks whether the directory is still there and whole, and at its free space.
+    /// Checks that the directory is still present and complete, and refreshes its free space.
     pub(super) fn look(&self) {
         if matches!(self.health(), Health::Failed { .. }) {
             return;
@@ -181,7 +181,7 @@ impl Volume {
         self.refresh();
     }
 
-    /// What is missing of the directory.
+    /// Describes what is missing from the directory, if anything.
     fn find_fault(&self) -> io::Result<Option<String>> {
         match marker::read(&*self.disk, &self.identity) {
             Ok(Some(id)) if id == self.id => {}
@@ -209,7 +209,7 @@ impl Volume {
                 return Ok(Some(format!("its directory `{dir}` is missing")));
             }
         }
-        // Who goes on writing to an open file without a name loses all of it.
+        // Writes to an open file that has been unlinked succeed, but are lost.
         let current = self.packer.try_lock().and_then(|packer| packer.current());
         if let Some(path) = current.map(segment_path)
             && !self.disk.exists(&path)?
@@ -219,7 +219,7 @@ impl Volume {
         Ok(None)
     }
 
-    /// Takes an event in and reports a change of state, once.
+    /// Applies a health event, and logs the new state if it changed.
     pub(super) fn event(&self, event: Event<'_>) {
         record_event(&self.name, &mut self.monitor.lock(), event);
     }
@@ -231,7 +231,7 @@ impl Volume {
         allowed.map_or(free, |allowed| allowed.min(free))
     }
 
-    /// Looks at the free space again; returns it with what is left for blocks.
+    /// Queries the file system's free space. Returns it together with the space available for blocks.
     pub(super) fn refresh(&self) -> Option<(Space, u64)> {
         let space = self.disk.space().ok()?;
         let available = self.available(space);
@@ -281,7 +281,7 @@ impl Volume {
             .write(&*self.disk, self.id, hash, payload, how)
             .map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteWorked);
-        // A failed sync of another writer ends trust in this write too.
+        // If another writer's sync failed meanwhile, this write may not be durable either.
         self.need_trust()?;
         // Counted even if it replaced a file: that may have been left by a crash, with no index entry and so uncounted.
         // The caller, who knows the index, subtracts an entry that it replaces.
@@ -289,7 +289,7 @@ impl Volume {
         Ok(location)
     }
 
-    /// Packs what waits, batch by batch, until nothing does.
+    /// Writes the queued blocks in batches until the queue is empty.
     pub(super) fn pack_all(&self) {
         loop {
             let batch = self.queue.lock().take();
@@ -347,7 +347,7 @@ impl Volume {
         }
     }
 
-    /// After a write: an error if the disk was taken offline meanwhile. Full is no reason to doubt.
+    /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
     fn need_trust(&self) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy | Health::Full => Ok(()),
@@ -376,7 +376,7 @@ impl Volume {
         }
     }
 
-    /// The file in which a block's envelope lies, where in it, and its header. `None`: other processes can't read it.
+    /// The file that holds a block's envelope, the envelope's offset, and its header. `None` if other processes cannot read it directly.
     pub(super) fn find(
         &self,
         hash: &Hash,
@@ -396,7 +396,7 @@ impl Volume {
         let read = read.map_err(|error| BlockError::io(&self.name, "read", &error))?;
         match RecordHeader::decode(&header[..read], self.id, location.place) {
             Ok(header) if header.hash == *hash => Ok(Some((name, at + HEADER as u64, header))),
-            // Reading it tells the caller why, and has it repaired.
+            // The caller falls back to a normal read, which reports the cause and triggers a repair.
             _ => Ok(None),
         }
     }
@@ -433,8 +433,8 @@ impl Volume {
         self.segment(segment)?.read_range(u64::from(offset), HEADER + location.len as usize)
     }
 
-    /// The open segment. Its header is not asked: each record says where it belongs, so a damaged segment
-    /// header costs no block.
+    /// Opens a segment, or returns the cached handle. The segment header is not checked: each record identifies its own location, so a
+    /// corrupt segment header loses no blocks.
     fn segment(&self, segment: u32) -> io::Result<Arc<dyn DiskFile>> {
         if let Some(file) = self.segments.lock().get(&segment) {
             return Ok(file.clone());
@@ -494,7 +494,7 @@ impl Volume {
         Location { disk: self.id, place: self.packer.lock().end(), len: 0 }
     }
 
-    /// Leaves the disk as it should lie there while no node runs.
+    /// Truncates unused preallocated space at shutdown.
     pub(super) fn close(&self) {
         if self.health().takes_deletions()
             && let Err(error) = self.packer.lock().cut(&*self.disk)
@@ -533,7 +533,8 @@ impl Volume {
                 if !fits || (location.len as usize) < self.config.punch_from {
                     return Ok(fits);
                 }
-                // An index from a snapshot names blocks that were deleted since. By name: an open file would outlive its own deletion.
+                // An index from a snapshot may name deleted blocks. Open by path, because a cached handle would outlive the file's
+                // deletion.
                 match self.disk.open(&segment_path(segment), Access::Read) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
                     file => Ok(!file?.is_hole(end.midpoint(offset.into()))),
@@ -575,7 +576,7 @@ pub(super) fn identify(
     match marked {
         Ok(id) => Ok(DiskProbe::Marked(id)),
         Err(MarkerFault::Damaged(reason)) => match known_as {
-            // It is the disk that this node knows by that path. Were it another one, none of its records would check out.
+            // Assume that it is the disk last seen at this path. On any other disk, no record would pass verification.
             Some(id) => {
                 tracing::error!(
                     disk = disk.name(),

@@ -1,10 +1,8 @@
-//! Looking after the disks while the store runs: whether each still answers and is all there, and taking one back into
-//! use that was gone.
+//! Periodic disk checks: detects hung disks and missing directories, and brings a disk back online when it returns.
 //!
-//! Each disk is looked at in a job of its own, so that one which hangs holds up nobody. A directory that was deleted is
-//! made anew only if it would lie on the file system it was on: else its disk is not mounted, and what would be written
-//! there would disappear behind the mounted disk. A new directory is a new disk: nothing that the index says of the
-//! old one holds for it.
+//! Each disk is checked in its own task, so that a hung disk does not delay the others. A deleted directory is recreated only if its path
+//! is still on the same file system. Otherwise the disk is unmounted, and anything written there would be hidden once it is mounted again.
+//! A recreated directory gets a new disk id, so index entries for the old disk do not apply to it.
 
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
@@ -20,10 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long to wait for the disks to be looked at; a slow one goes on by itself.
+/// How long to wait for the disk checks. A slower check continues in the background.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A disk that was not there at the start and is now, but not yet in use.
+/// A disk that was missing at startup and has reappeared, but is not yet in use.
 #[derive(Clone)]
 pub struct Returned(Arc<Volume>);
 
@@ -39,8 +37,8 @@ impl Returned {
 }
 
 impl BlockStore {
-    /// Looks at all disks again; to be called every some seconds, so that a disk which someone filled, freed, unmounted
-    /// or deleted is noticed. Does not wait for long for a disk that hangs.
+    /// Checks all disks. Call this every few seconds to detect disks that were filled, freed, unmounted or deleted externally. Waits at
+    /// most `CHECK_TIMEOUT`.
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
         let looks = join_all(volumes.into_iter().map(|volume| self.look(volume)));
@@ -52,7 +50,7 @@ impl BlockStore {
 
     async fn look(&self, volume: Arc<Volume>) -> Result<(), BlockError> {
         if volume.looking.swap(true, Ordering::Relaxed) {
-            // Counted in looks, not in time: a process that was stopped for an hour has not waited for its disks.
+            // Count missed checks rather than elapsed time, so that a suspended process does not conclude that its disks hang.
             if volume.missed_checks.fetch_add(1, Ordering::Relaxed) + 1 >= MAX_MISSED_CHECKS {
                 volume.event(Event::Hangs);
             }
@@ -75,13 +73,12 @@ impl BlockStore {
         readable.map(|volume| volume.id).collect()
     }
 
-    /// Counts how often a directory of which parts had been deleted was opened again under its name: blocks on it may
-    /// be missing then.
+    /// How often a partly deleted directory has been reopened under its old disk id. Blocks may be missing after each time.
     pub fn reopened(&self) -> u64 {
         self.0.reopened.load(Ordering::Relaxed)
     }
 
-    /// Whether some disk is gone, so that [`BlockStore::revive`] is worth a try.
+    /// Whether any disk is missing, so that [`BlockStore::revive`] should be called.
     pub fn has_gone(&self) -> bool {
         let disks = self.0.disks.read();
         !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_gone())
@@ -98,14 +95,14 @@ impl BlockStore {
         absent.iter().filter_map(|absent| self.0.mounted(absent)).map(Returned).collect()
     }
 
-    /// Takes disks back into use that were gone: mounted again, or deleted on a file system that is still there (then
-    /// as a new, empty disk). Returns whether anything changed. Blocks its thread.
+    /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
+    /// system that is still mounted. Returns whether anything changed. Blocks its thread.
     pub fn revive(&self, returned: Vec<Returned>, index: &dyn BlockIndex) -> bool {
         let gone: Vec<Arc<Volume>> =
             self.0.disks.read().volumes.values().filter(|v| v.is_gone()).cloned().collect();
         let mut changed = false;
         for old in gone {
-            // Not at once: whoever is deleting the directory should come to an end.
+            // Skip the first two calls, so that a deletion of the directory that is in progress can finish.
             if old.revivals.fetch_add(1, Ordering::Relaxed) < 2 {
                 continue;
             }
@@ -131,7 +128,7 @@ impl BlockStore {
     }
 }
 
-/// Counts what the index says that a disk holds, before it is in use.
+/// Computes a disk's usage from the index, before the disk is put into use.
 fn count(volume: &Volume, index: &dyn BlockIndex) {
     index.for_each(&mut |_, location| {
         if location.disk == volume.id {

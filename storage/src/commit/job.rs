@@ -1,4 +1,4 @@
-//! What can be asked of the commit queue, and what becomes of it.
+//! The jobs that the commit queue accepts, and their outcomes.
 
 use crate::meta::{Batch, MetaError};
 use crate::tables::TablesError;
@@ -14,23 +14,23 @@ use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, Releas
 use hayloft_proto::message::k2v::K2vInsert;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 
-/// What to write, as one: rows, entries of keyspaces that hold no rows, and a step with a condition.
+/// An atomic write: rows, entries in keyspaces other than the tables, and optionally a step that depends on the stored state.
 #[derive(Clone, Debug)]
 pub struct Job {
     pub(super) mode: WriteMode,
     pub(super) rows: Vec<RowBytes>,
     pub(super) entries: Batch,
     pub(super) step: Option<Step>,
-    /// Refuse the whole job if one of its live references is deleted here.
+    /// Refuse the whole job if this node holds a tombstone for one of its live block references.
     pub(super) refuse_deleted: bool,
     pub(super) epoch: Option<u64>,
-    /// What it writes is durable already.
+    /// The job's writes are already durable in a redo record.
     pub(super) has_redo: bool,
-    /// When a client asked for it, by the cluster's time.
+    /// The cluster time of the client's request, against which object locks are checked.
     pub(super) asked_ms: Option<u64>,
 }
 
-/// Something that depends on what is stored when the job's turn comes.
+/// An action that depends on the stored state at the time when the job runs.
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// Remove the index entry of a block that no live reference names.
@@ -38,9 +38,9 @@ pub(super) enum Step {
         block: Hash,
         regardless: bool,
     },
-    /// Remove tombstones that are stored just so.
+    /// Remove tombstones, if they are unchanged.
     Collect(Vec<(TableId, Bytes, u128)>),
-    /// Replace a block's index entry, if it is still the first one.
+    /// Replace a block's index entry, if it still equals `from`.
     Relocate {
         block: Hash,
         from: Bytes,
@@ -51,17 +51,17 @@ pub(super) enum Step {
         partition: u16,
         limit: usize,
     },
-    /// Take entries off the queue that were not queued again since they were read.
+    /// Remove entries from the work queue, unless they were queued again since they were read.
     Done(Vec<(Bytes, Entry)>),
-    /// Give entries another date that were not queued again since they were read.
+    /// Change the timestamps of work queue entries, unless they were queued again since they were read.
     Redate(Vec<(Bytes, Entry, u64)>),
-    /// Put right what a recount found wrong.
+    /// Apply the corrections from a recount.
     Correct(Correction),
     /// The phases of a conditional write.
     Prepare(Box<PrepareRow>),
     Accept(Box<AcceptRow>),
     ReleasePromises(Box<ReleasePromises>),
-    /// Take over promises of another replica; remove those that are just so and not needed.
+    /// Adopt another replica's promises; delete promises that are unchanged and no longer needed.
     Adopt(Vec<(Bytes, Bytes)>),
     ForgetPromises(Vec<(Bytes, Bytes)>),
     /// Write K2V items, each with a new dot.
@@ -94,8 +94,8 @@ impl Job {
         Self { step: Some(step), ..Self::new(WriteMode::Merge, Vec::new(), Batch::new()) }
     }
 
-    /// A block that has been stored: its references, perhaps rows of the object that it makes up, and the entries that say
-    /// where it lies. If one of the references is deleted here nothing is written, and [`Outcome::refused`] says so.
+    /// Commits a stored block: its references, its index entry, and optionally the rows of the object that consists of it. If this node
+    /// holds a tombstone for one of the references, nothing is written, and [`Outcome::refused`] lists the block.
     pub fn block(request: WriteRows, index: Batch) -> Self {
         Self { refuse_deleted: true, ..Self::new(request.mode, request.rows, index) }
     }
@@ -105,14 +105,14 @@ impl Job {
         Self::block(WriteRows { mode: WriteMode::Merge, rows: references }, Batch::new())
     }
 
-    /// With further entries.
+    /// Adds entries to the job.
     #[must_use]
     pub fn with_entries(mut self, entries: Batch) -> Self {
         self.entries.extend(entries);
         self
     }
 
-    /// A client asked for it, at that time of the cluster: it may not end what is locked.
+    /// Marks the job as a client's request at cluster time `ms`. It may then not remove versions that are locked at that time.
     #[must_use]
     pub fn asked_at(self, ms: Option<u64>) -> Self {
         Self { asked_ms: ms, ..self }
@@ -129,24 +129,23 @@ impl Job {
         Self::new(WriteMode::Merge, Vec::new(), entries)
     }
 
-    /// Removes the index entry of `block` if no live reference names it; [`Outcome::released`] is the entry. Its bytes
-    /// may be deleted once the job is answered.
+    /// Removes the index entry of `block` if it has no live reference, and returns the entry in [`Outcome::released`]. The block's data may
+    /// be deleted once the job has completed.
     pub fn release(block: Hash) -> Self {
         Self::step(Step::Release { block, regardless: false })
     }
 
-    /// As [`Job::release`] without asking for references: wrong, for the simulator to find, and for `block purge`.
+    /// As [`Job::release`], but ignores references. This can lose data, and is used only by a planted bug and by tests.
     pub fn release_regardless(block: Hash) -> Self {
         Self::step(Step::Release { block, regardless: true })
     }
 
-    /// Removes tombstones (table, stored key, row hash) that are stored just so. [`Outcome::done`]: one for each,
-    /// whether it is gone.
+    /// Removes tombstones (table, stored key, row hash) if they are unchanged. [`Outcome::done`] says for each whether it is gone.
     pub fn collect(tombstones: Vec<(TableId, Bytes, u128)>) -> Self {
         Self::step(Step::Collect(tombstones))
     }
 
-    /// Puts the index entry of a block at `to` (none: removes it) if it is still at `from`; [`Outcome::done`] says whether.
+    /// Sets a block's index entry to `to`, or removes it for `None`, if it still equals `from`. [`Outcome::done`] says whether it did.
     pub fn relocate(block: Hash, from: Bytes, to: Option<Bytes>) -> Self {
         Self::step(Step::Relocate { block, from, to })
     }
@@ -156,19 +155,18 @@ impl Job {
         Self::step(Step::Forget { partition, limit })
     }
 
-    /// Takes finished work off the queue, except what was queued again since it was read.
+    /// Removes finished entries from the work queue, except those that were queued again since they were read.
     pub fn done(finished: Vec<(Bytes, Entry)>) -> Self {
         Self::step(Step::Done(finished))
     }
 
-    /// Gives entries of the queue other dates (milliseconds), except those that were queued again since they were read:
-    /// these are younger than whoever read them knows.
+    /// Sets the timestamps (milliseconds) of work queue entries. Entries that were queued again since they were read are skipped, because
+    /// they are newer than the caller assumes.
     pub fn redate(entries: Vec<(Bytes, Entry, u64)>) -> Self {
         Self::step(Step::Redate(entries))
     }
 
-    /// Puts a partition's fingerprints and counters right, as a recount found them. The partition must not have been
-    /// forgotten since.
+    /// Corrects a partition's fingerprints and counters after a recount. The partition must not have been dropped since the recount.
     pub fn correct(correction: Correction) -> Self {
         Self::step(Step::Correct(correction))
     }
@@ -183,17 +181,17 @@ impl Job {
         Self::step(Step::Accept(Box::new(accept)))
     }
 
-    /// Gives promises back that will not be used.
+    /// Releases promises whose ballots will not be used.
     pub fn release_promises(ask: ReleasePromises) -> Self {
         Self::step(Step::ReleasePromises(Box::new(ask)))
     }
 
-    /// Takes over promises (stored key, acceptor) of another replica.
+    /// Adopts another replica's promises (stored key, encoded acceptor).
     pub fn adopt_promises(entries: Vec<(Bytes, Bytes)>) -> Self {
         Self::step(Step::Adopt(entries))
     }
 
-    /// Removes promises that are stored just so and not needed any more; [`Outcome::done`]: one for each, whether it is gone.
+    /// Deletes promises that are unchanged and no longer needed. [`Outcome::done`] says for each whether it is gone.
     pub fn forget_promises(entries: Vec<(Bytes, Bytes)>) -> Self {
         Self::step(Step::ForgetPromises(entries))
     }
@@ -203,13 +201,13 @@ impl Job {
         Self::step(Step::InsertK2v { bucket, writes })
     }
 
-    /// Refuses the job if the node is at another layout epoch when its turn comes.
+    /// Makes the job fail if the node is at another layout epoch when the job runs.
     #[must_use]
     pub fn at_epoch(self, epoch: u64) -> Self {
         Self { epoch: Some(epoch), ..self }
     }
 
-    /// What it takes to keep it waiting.
+    /// An estimate of the memory that the job occupies while it is queued.
     pub(super) fn bytes(&self) -> usize {
         let step = match &self.step {
             Some(Step::Collect(tombstones)) => tombstones.iter().map(|(_, key, _)| key.len() + 32).sum(),
@@ -235,13 +233,13 @@ fn write_bytes(write: &K2vInsert) -> usize {
     128 + write.partition_key.len() + write.sort_key.len() + 16 * write.seen.len() + value
 }
 
-/// What became of a job: an outcome for each of its rows. If one is `Outdated`, nothing of the job is written.
+/// The result of a job, with one outcome per row. If any row is `Outdated`, nothing is written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     pub rows: Vec<RowOutcome>,
     /// Blocks of live references in the job for which there is no index entry. They are queued to be fetched.
     pub missing: Vec<Hash>,
-    /// [`Job::block`]: blocks whose references are deleted here; then nothing of the job is written.
+    /// [`Job::block`]: blocks for whose references this node holds tombstones. If there are any, nothing is written.
     pub refused: Vec<Hash>,
     /// [`Job::release`]: the index entry that was removed.
     pub released: Option<Bytes>,
@@ -257,14 +255,14 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Whether what came with a [`Job::block`] is written.
+    /// Whether the references and rows of a [`Job::block`] were written.
     pub fn is_written(&self) -> bool {
         self.refused.is_empty() && self.rows.iter().all(|row| *row == RowOutcome::Written)
     }
 }
 
-/// Why a job was not done. After [`CommitError::Engine`] on a write it is unknown whether it will be there
-/// after a restart; otherwise nothing of it is written.
+/// Why a job failed. After [`CommitError::Engine`] on a write, or `Stopped`, it is unknown whether the job's writes will be present after a
+/// restart. After any other error, nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum CommitError {
     #[error(transparent)]

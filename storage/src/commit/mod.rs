@@ -1,24 +1,24 @@
-//! The one owner of writes: group commit.
+//! The commit queue: group commit of all metadata writes.
 //!
-//! Every write of the node goes through one queue. The owner takes all that waits (bounded by number and
-//! bytes), applies the jobs in order over an overlay (a later job sees the earlier ones' rows), makes one
-//! atomic batch, syncs once and answers all. So read-merge-write never interleaves for a row, without locks,
-//! and an fsync is shared by all who wait for it.
+//! A single writer task takes the waiting jobs, up to a limit on their number and size. It applies them in order to an overlay, so that
+//! each job sees the rows of the earlier ones, writes one atomic batch, syncs once and replies to all. Read-merge-write cycles therefore
+//! never interleave, without any locks, and the jobs share one fsync. Jobs that are already durable in a redo record go first, in a
+//! separate batch without a sync.
 //!
 //! Guarantees:
-//! - an answer is given only when the job's writes are durable, here or in a redo record next to a block (with `fsync` off: handed to
-//!   the system);
-//! - a job is applied entirely or not at all, also if its caller went away;
-//! - a job that fails on its own account does not touch the others of its batch;
-//! - after a failed write or sync every waiting and later job gets a typed error at once.
+//! - A job is acknowledged only when its writes are durable, in the engine or in a redo record next to a block. With `fsync` off, they have
+//!   only been handed to the operating system.
+//! - A job is applied entirely or not at all, even if its caller is cancelled.
+//! - An invalid job does not affect the others in its batch.
+//! - After a failed write or sync, every waiting and later job immediately gets a typed error.
 //!
-//! - a job admitted under a layout epoch is refused if the node has left that epoch when its turn comes. So once a job
-//!   that was queued after the change of epoch is answered ([`CommitQueue::barrier`]), nothing of the old epoch follows.
+//! A job that was admitted under a layout epoch is refused if the node has left that epoch by the time the job runs. Once a job queued
+//! after the change has completed ([`CommitQueue::barrier`]), no write of the old epoch can follow.
 //!
-//! Conditions on what is stored (a live reference, a tombstone's hash, where a block lies) are judged here, in the same
-//! step as the write that depends on them: there is no other place where they could not change in between.
+//! Conditions on stored state (a live reference, a tombstone's hash, a block's location) are checked here, in the same step as the write
+//! that depends on them. Anywhere else, the state could change between the check and the write.
 //!
-//! Memory is bounded: jobs hold a permit for their bytes from before they are queued until they are answered.
+//! Memory is bounded: each job holds a permit for its size from before it is queued until it completes.
 
 mod job;
 mod queue;

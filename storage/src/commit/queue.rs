@@ -1,4 +1,4 @@
-//! The queue, and its owner, who gathers what waits.
+//! The commit queue, and the writer task that groups waiting jobs into batches.
 
 use super::job::{CommitError, Job, Outcome};
 use super::stats::{Stats, StatsNow};
@@ -10,18 +10,18 @@ use hayloft_common::env::Env;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-/// How much is gathered and kept waiting.
+/// Durability, and the limits of the queue and of each batch.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Sync before answering (`metadata_fsync`). Off, a power cut may take the last seconds of every node it hits.
+    /// Sync before replying (`metadata_fsync`). If off, a power cut may lose the last seconds of writes on each affected node.
     pub fsync: bool,
-    /// Jobs that may wait.
+    /// The maximum number of queued jobs.
     pub queue: usize,
-    /// Bytes of all jobs that wait or are being written.
+    /// The maximum total size of the jobs that are queued or being written.
     pub queue_bytes: usize,
-    /// Jobs in one batch, at most.
+    /// The maximum number of jobs in one batch.
     pub batch_jobs: usize,
-    /// Bytes of jobs in one batch; one job may exceed it alone.
+    /// A batch takes no further jobs once it has reached this size.
     pub batch_bytes: usize,
 }
 
@@ -31,7 +31,7 @@ impl Default for Config {
     }
 }
 
-/// The way to write. Cheap to clone; the owner stops when all clones are gone and the queue is empty.
+/// A handle for submitting writes. Cheap to clone. The writer task stops when all clones are dropped and the queue is empty.
 #[derive(Clone)]
 pub struct CommitQueue {
     jobs: mpsc::Sender<Waiting>,
@@ -42,7 +42,7 @@ pub struct CommitQueue {
 }
 
 impl CommitQueue {
-    /// Starts the owner of writes. There must be no other for this engine.
+    /// Starts the writer task. There must be only one per engine.
     pub fn start(
         env: &Env,
         engine: Arc<dyn Engine>,
@@ -60,7 +60,7 @@ impl CommitQueue {
         Self { jobs, bytes: Arc::new(Semaphore::new(max_bytes)), max_bytes, stats, k2v }
     }
 
-    /// What follows commits of K2V items: their log, and who waits for them.
+    /// The K2V change log and watchers, which are updated when items are committed.
     pub fn k2v(&self) -> &Arc<K2v> {
         &self.k2v
     }
@@ -68,7 +68,7 @@ impl CommitQueue {
     /// Queues `job` and waits until it is durable. Once queued it is carried out even if the caller goes away.
     #[tracing::instrument(level = "debug", name = "commit", skip_all)]
     pub async fn submit(&self, job: Job) -> Result<Outcome, CommitError> {
-        // A job larger than the whole budget takes all of it: it goes alone rather than never.
+        // A job larger than the whole budget takes all of it, so that it runs alone instead of waiting forever.
         let bytes = job.bytes().clamp(1, self.max_bytes) as u32;
         let permit = self.bytes.clone().acquire_many_owned(bytes).await.map_err(|_| CommitError::Stopped)?;
         let (answer, outcome) = oneshot::channel();
@@ -117,10 +117,10 @@ impl Owner {
                 stats: self.stats.clone(),
                 k2v: self.k2v.clone(),
             };
-            // Dropped only when the node stops: then the callers' channels close, which tells them.
+            // `work` is dropped unfinished only when the node stops. That closes the reply channels, so callers get `Stopped`.
             let fsync = self.config.fsync;
             let work = move || {
-                // First those that need no sync: they shall not wait for one.
+                // Jobs that need no sync go first, so that they do not wait for one.
                 let (has_redo, others): (Vec<_>, Vec<_>) =
                     group.into_iter().partition(|waiting| waiting.job.has_redo);
                 writer.write(has_redo);

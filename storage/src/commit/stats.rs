@@ -1,4 +1,4 @@
-//! What the commit queue did so far.
+//! Statistics of the commit queue.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +15,7 @@ pub(super) struct Stats {
 /// A reading of `Stats`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatsNow {
-    /// Jobs answered, well or not.
+    /// Jobs completed, including failed ones.
     pub jobs: u64,
     /// Batches written; `jobs / batches` is the gain of group commit.
     pub batches: u64,

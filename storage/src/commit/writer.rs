@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// A job, and whom to tell what became of it.
+/// A queued job and the channel for its result.
 pub(super) struct Waiting {
     pub(super) job: Job,
     pub(super) answer: oneshot::Sender<Result<Outcome, CommitError>>,
-    /// For its bytes.
+    /// The job's share of the queue's memory budget.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
-/// Tells the layout epoch that the node is at.
+/// Returns the node's current layout epoch.
 pub type EpochSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Writes a group of jobs; runs where it may block.
+/// Writes a group of jobs. Runs on a blocking thread.
 pub(super) struct Writer {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) tables: Tables,
@@ -57,7 +57,7 @@ impl Writer {
         self.stats.jobs.fetch_add(callers.len() as u64, Ordering::Relaxed);
         self.stats.largest.fetch_max(callers.len() as u64, Ordering::Relaxed);
         for (result, (answer, permit)) in results.into_iter().zip(callers) {
-            // A job that failed by itself wrote nothing, whatever became of the others.
+            // A job that failed on its own wrote nothing, so it keeps its error even if the batch failed too.
             let result = match (result, &written) {
                 (Ok(_), Err(e)) => Err(CommitError::Engine(e.clone())),
                 (result, _) => result,
@@ -65,7 +65,7 @@ impl Writer {
             if result.is_err() {
                 self.stats.failed.fetch_add(1, Ordering::Relaxed);
             }
-            // The caller may have gone away; the write is done all the same.
+            // The write stands even if the caller is no longer waiting.
             let _ = answer.send(result);
             drop(permit);
         }
@@ -104,7 +104,7 @@ impl Writer {
         Ok(outcome)
     }
 
-    /// Which of the blocks referred to have no index entry; they are queued to be fetched.
+    /// Returns the referenced blocks that have no index entry, and queues them to be fetched.
     fn missing(&self, overlay: &mut Overlay<'_>, referred: Vec<Hash>) -> Result<Vec<Hash>, TablesError> {
         let mut missing = Vec::new();
         for block in referred {
@@ -142,7 +142,7 @@ impl Writer {
             }
             Step::Forget { partition, limit } => {
                 outcome.more = self.tables.forget(overlay, partition, limit, self.now_ms)?;
-                // What this process wrote there may come back without its latest dots.
+                // Use a new K2V writer id, because this process's items in the partition may return without their latest dots.
                 self.k2v.new_writer();
             }
             Step::InsertK2v { bucket, writes } => {
@@ -187,7 +187,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Nothing new to write still needs a healthy engine: what was found must be durable.
+    /// Commits the batch. Even an empty batch fails if the engine is poisoned, because the state that its jobs read may not be durable.
     fn commit(&self, batch: Batch) -> Result<(), MetaError> {
         if batch.is_empty() {
             return if self.engine.is_poisoned() { Err(MetaError::Poisoned) } else { Ok(()) };
@@ -200,7 +200,7 @@ impl Writer {
     }
 }
 
-/// Whether work stands in the queue just as it was read.
+/// Whether a work queue entry is unchanged since it was read.
 fn is_queued(overlay: &Overlay<'_>, key: &[u8], entry: &Entry) -> Result<bool, TablesError> {
     Ok(overlay.get(Space::Queue, key)?.is_some_and(|now| now == codec::encode(entry)))
 }

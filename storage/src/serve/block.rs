@@ -1,4 +1,4 @@
-//! Blocks: a put writes the bytes, then commits reference and index entry together; a get checks what it reads.
+//! Handlers for blocks. A put writes the data, then commits the reference and the index entry together. A get verifies what it reads.
 //!
 //! A packed block is written with a redo record of its rows, so that one sync makes both durable (`write_ahead.rs`).
 //!
@@ -34,11 +34,11 @@ use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows, 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// References that one request may carry.
+/// The maximum number of references in one request.
 const MAX_REFERENCES: usize = 1024;
-/// Before a block is passed on again to a node that was not ready for it.
+/// Backoff between attempts to relay a block to a node.
 const PASS_AGAIN: BackOff = BackOff { first: Duration::from_millis(50), longest: CALL_DEADLINE };
-/// Blocks that one request may ask for.
+/// The maximum number of blocks in one `HaveBlocks` request.
 const MAX_ASKED: usize = 4096;
 
 impl Service {
@@ -58,7 +58,8 @@ impl Service {
         reply(&WriteRowsReply { outcomes: self.keep_block(epoch, put, Some(write), envelope).await? })
     }
 
-    /// As [`Service::put_block`]. The others get the block while it is stored here; what becomes of that is not waited for.
+    /// As [`Service::put_block`], and also relays the block to the nodes in `others` if the memory budget allows. The reply does not wait
+    /// for the relays.
     pub(super) async fn pass_block(&self, request: Request<PassBlock>) -> Answer {
         let Request { epoch, message: PassBlock { put, others }, body, left, .. } = request;
         let until = self.node.env.now() + left;
@@ -84,7 +85,8 @@ impl Service {
         self.node.rows.metadata_space.check()
     }
 
-    /// Makes a block and its reference durable, and the rows of the `object` that it makes up: what became of these.
+    /// Makes a block and its reference durable, together with the rows of `object` if the block is a whole object. Returns the outcomes of
+    /// those rows.
     async fn keep_block(
         &self,
         epoch: u64,
@@ -152,7 +154,7 @@ impl Service {
         let done = self.node.rows.submit_at(epoch, Job::references(request.references)).await?;
         refuse_deleted(&done.refused)?;
         let mut missing = done.missing;
-        // An entry on a disk that is lost is no copy. With a live reference none of these can be released any more.
+        // A block on an unreadable disk counts as missing. The references are now live, so none of these blocks can be released.
         for block in blocks {
             if let Some(location) = self.node.blocks.locate(block).await?
                 && !self.node.blocks.store.is_readable(&location)
@@ -160,7 +162,7 @@ impl Service {
                 missing.push(block);
             }
         }
-        // With a reference comes the duty to hold the block.
+        // A node that holds a reference must also hold the block.
         self.background.check_blocks(&missing).await?;
         reply(&ReferBlocksReply { missing })
     }
@@ -196,14 +198,14 @@ impl Service {
         reply(&FoundBlock { file, at, len, crc })
     }
 
-    /// The envelope of a block, whole as it was stored.
+    /// Reads a block's whole envelope. If the copy is lost, queues the block to be fetched from another node.
     async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
         let none =
             || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
         let mut location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
-            // It may have been moved between the look and the read.
+            // The block may have been moved between the index lookup and the read.
             let now = self.node.blocks.locate(block).await?.ok_or_else(none)?;
             if now != location {
                 location = now;
@@ -245,7 +247,7 @@ impl Service {
         reply(&read_ahead::answer(&self.node, request.message.from).await?)
     }
 
-    /// A gateway found our copy missing or bad.
+    /// Queues a check of a block whose copy a gateway found missing or corrupt.
     pub(super) async fn report_block(
         &self,
         Request { message: request, .. }: Request<ReportBlock>,
@@ -256,7 +258,8 @@ impl Service {
     }
 }
 
-/// Sends a block to a node until it takes it, as late as the first sender's own copy could come and no later.
+/// Relays a block to a node, and retries transient errors. Gives up at `until`, the deadline of the original request, so that the relayed
+/// copy cannot arrive later than a direct one could.
 async fn pass_on(
     cluster: &Arc<Cluster>,
     epoch: u64,
@@ -279,7 +282,7 @@ async fn pass_on(
     }
 }
 
-/// A version whose reference is deleted for good can't be written any more: it was given up as abandoned.
+/// Fails if a reference has been deleted. Its version was garbage collected as abandoned and can never be written again.
 fn refuse_deleted(refused: &[Hash]) -> Result<(), RpcError> {
     match refused.first() {
         None => Ok(()),

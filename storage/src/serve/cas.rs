@@ -1,5 +1,5 @@
-//! Conditional writes: both phases go to the commit queue at the epoch at which they were admitted; and what was promised,
-//! for nodes that complete their copy.
+//! Handlers for conditional writes. Prepare and accept go through the commit queue, at the epoch at which they were admitted. Nodes that
+//! are copying a partition also read its promises here.
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
@@ -12,7 +12,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReadPromises, ReleasePromises};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 
-/// Ballots of one release.
+/// The maximum number of ballots in one release request.
 const MAX_BALLOTS: usize = 1000;
 
 impl Service {
@@ -57,7 +57,8 @@ impl Service {
         reply(&())
     }
 
-    /// Everything that was promised under earlier epochs, as for rows (`serve::sync`).
+    /// Returns a page of promises. The commit barrier ensures that it reflects all promises made under earlier epochs, as `serve::sync`
+    /// does for rows.
     pub(super) async fn read_promises(
         &self,
         Request { message: request, .. }: Request<ReadPromises>,

@@ -1,5 +1,5 @@
-//! What the workers of other nodes ask when they collect garbage: which versions rows hold, when references were renewed,
-//! whether tombstones are held, and to remove those that all hold.
+//! Handlers for the garbage collection workers of other nodes: reading which versions rows hold and when references were renewed,
+//! confirming tombstones, and removing those that all replicas hold.
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
@@ -28,7 +28,7 @@ fn at_most(count: usize, most: usize, what: &str) -> Result<(), RpcError> {
     Err(RpcError::bad_request(format!("{count} {what} exceed the limit of {most}")))
 }
 
-/// Where a tombstone that a peer sends is placed. It must be one, and of that partition.
+/// The placement hash of a tombstone sent by a peer. Fails if the row is invalid or live.
 fn place_of_tombstone(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
     fn check<R: Row>(bytes: &[u8]) -> Result<Option<Hash>, RowError> {
         let row: R = codec::decode(bytes)?;
@@ -40,8 +40,8 @@ fn place_of_tombstone(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
 }
 
 impl Service {
-    /// Merges tombstones, and says which of them are what is stored then. Every node that takes part in the partition
-    /// must say so twice before they are removed.
+    /// Merges tombstones, and reports for each whether it is now exactly the stored row. Every node that takes part in the partition must
+    /// confirm this twice before a tombstone is removed.
     pub(super) async fn hold_tombstones(&self, request: Request<HoldTombstones>) -> Answer {
         let Request { epoch, message: HoldTombstones { table, partition, rows }, .. } = request;
         at_most(rows.len(), MAX_TOMBSTONES, "tombstones")?;
@@ -68,7 +68,7 @@ impl Service {
         reply(&HoldTombstonesReply { held })
     }
 
-    /// Removes tombstones that are still stored just so.
+    /// Removes tombstones, if they are unchanged.
     pub(super) async fn collect_tombstones(&self, request: Request<CollectTombstones>) -> Answer {
         let Request { epoch, message: CollectTombstones { table, partition, rows }, .. } = request;
         at_most(rows.len(), MAX_TOMBSTONES, "tombstones")?;
@@ -86,7 +86,7 @@ impl Service {
         reply(&())
     }
 
-    /// Takes work off the queue that another replica has done, unless it came up again.
+    /// Removes work that another replica has done from the queue, unless it was queued again recently.
     pub(super) async fn work_done(&self, Request { message: request, .. }: Request<WorkDone>) -> Answer {
         at_most(request.keys.len(), MAX_WORK_DONE, "keys")?;
         let (now_ms, uncommitted_age) =
@@ -100,12 +100,12 @@ impl Service {
                 };
                 let Ok(entry) = codec::decode::<Entry>(&value) else { continue };
                 let least = match entry.work.kind() {
-                    // Once a version is gone it is gone for good.
+                    // A deleted version never returns.
                     Kind::DropVersion => Duration::ZERO,
                     // There may be a new part, or a renewal, that the sender did not see.
                     Kind::DropParts => MESSAGE_LIFETIME,
                     Kind::CheckRef => MESSAGE_LIFETIME.min(uncommitted_age / 2),
-                    // These are each node's own.
+                    // Each node must do this work itself.
                     Kind::CheckBlock | Kind::Collect => continue,
                 };
                 let age = now_ms.checked_sub(entry.queued_ms).map(Duration::from_millis);

@@ -1,4 +1,5 @@
-//! K2V items: reads; watches of pollers; writes of older gateways. (Others write rows, see `hayloft_proto::k2v`.)
+//! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
+//! (`hayloft_proto::k2v`).
 
 use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
@@ -22,9 +23,9 @@ use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A poll without news is answered after this long, so that both sides know that the other is there.
+/// A poll with no changes returns after this long, so that each side knows that the other is alive.
 const POLL_TIME: Duration = Duration::from_secs(30);
-/// Items that are read where they are asked for.
+/// Reads of up to this many items may run inline instead of on a blocking thread.
 const MAX_INLINE_ITEMS: usize = 4;
 
 fn place(bucket: &BucketId, partition_key: &str) -> Hash {
@@ -87,7 +88,8 @@ impl Service {
         let held = Some((self.node.id, epoch));
         spread(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_late).await.map_err(
             |e| {
-                // Written here, and it may spread: the caller may try another node, once, and must not call it undone.
+                // The write is stored here and may still spread. The caller may retry once on another node, and must not report that
+                // nothing was written.
                 RpcError::internal(format!("written on this node, but not yet on a quorum: {e}"))
             },
         )?;
@@ -122,7 +124,7 @@ impl Service {
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
-            // First the position, then the view: the view holds all up to there.
+            // Read the log position before taking the snapshot, so that the snapshot contains everything up to that position.
             let at = k2v.at(&*rows.engine)?;
             tables.read_k2v_range(&*rows.engine.snapshot(), &request, at).map_err(RpcError::from)
         };
@@ -162,7 +164,7 @@ impl Service {
         reply(&ReadK2vTotalsReply { totals, refused })
     }
 
-    /// The partitions that this node answers for, and those of the layout that it does not.
+    /// The partitions that this node serves, and those that the layout assigns to it but that it does not serve.
     fn my_partitions(&self) -> (BTreeSet<Partition>, Vec<Partition>) {
         let layout = self.node.control.cluster.layout();
         let all = (0..1u32 << layout.current.bits).map(|n| Partition(n as u16));
@@ -171,7 +173,7 @@ impl Service {
         (held.into_iter().collect(), refused)
     }
 
-    /// Adds watches, then looks whether there is news for them already.
+    /// Adds and removes watches, and fires the new ones whose items have already changed.
     pub(super) async fn watch_k2v(&self, request: Request<WatchK2v>) -> Answer {
         let Request { epoch, message: WatchK2v { session, begins, add, remove }, .. } = request;
         if add.len() > MAX_K2V_WATCHES || remove.len() > MAX_K2V_WATCHES {
@@ -211,7 +213,7 @@ impl Service {
         for id in self.node.rows.blocking(look).await? {
             hub.hub.fire(session, id);
         }
-        // What was added under an epoch that is over must not be taken for watched.
+        // Fail if the epoch has changed meanwhile, because watches added under the old one are no longer active.
         self.node.control.check_epoch(epoch)?;
         reply(&WatchK2vReply { refused })
     }
@@ -224,13 +226,13 @@ impl Service {
         let deadline = tokio::time::sleep(POLL_TIME);
         tokio::pin!(deadline);
         loop {
-            // Sessions end with their epoch, and when this node finds that it has gone back in time: that wakes, too.
+            // A session ends when the epoch changes, or when this node detects that its state was rolled back. Both wake the poll.
             self.node.control.check_epoch(epoch)?;
             let wake = match k2v.hub.take(session, epoch).map_err(hub_error)? {
                 PollOutcome::Fired(fired) => return reply(&PollK2vReply { fired }),
                 PollOutcome::Nothing(wake) => wake,
             };
-            // Biased: news beat the clock, which can't starve, since news end the wait.
+            // Biased, so that a notification wins over the deadline. The deadline cannot starve, because a change ends the poll.
             tokio::select! { biased;
                 () = wake.notified() => {}
                 () = &mut deadline => return reply(&PollK2vReply { fired: Vec::new() }),

@@ -1,7 +1,7 @@
-//! What a storage node answers: maps each message to the function that answers it.
+//! The storage node's RPC service: dispatches each message to its handler.
 //!
-//! It stands on top of the node and of its workers. A request of a kind that asks for it is refused unless it was made at this
-//! node's layout epoch; which partitions are served is up to each function (both: `node::Control`).
+//! This is the layer above the node and its workers. Message types that check the epoch are refused unless they carry this node's layout
+//! epoch. Each handler checks for itself whether the node serves the partition. Both checks are in `node::Control`.
 
 mod block;
 mod cas;
@@ -33,20 +33,20 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 
-/// A node's side of all calls.
+/// Handles all RPCs to a storage node.
 pub struct Service {
     node: Arc<Node>,
     background: Arc<Background>,
-    /// What holds rows of K2V items for replicas that are late.
+    /// Bounds the memory of K2V rows that are still being sent to slow replicas.
     k2v_late: Arc<LateCalls>,
-    /// Room for blocks that are being passed on to other nodes, in bytes.
+    /// The memory budget, in bytes, for blocks that are being relayed to other nodes.
     passed_on: Arc<Semaphore>,
-    /// Held by who replaces a damaged row.
+    /// Held while a corrupt row is being replaced.
     repairing_row: Arc<Semaphore>,
     gateways: Directory,
 }
 
-/// A request, and the layout epoch at which it was admitted: what it writes must be written at that epoch.
+/// A request and the layout epoch at which it was admitted. Its writes must commit at that epoch.
 struct Request<M> {
     epoch: u64,
     peer: NodeId,
@@ -59,12 +59,12 @@ struct Request<M> {
 /// The encoded reply and its body.
 type Answer = Result<(Bytes, Body), RpcError>;
 
-/// States which function answers which message.
+/// Declares the handler of each message.
 macro_rules! answers {
     ($($module:ident { $($message:ident => $function:ident,)* })*) => {
         impl Service {
             async fn dispatch(&self, call: Incoming) -> Answer {
-                // Each in a box of its size: else every call would move the room of the largest about.
+                // Each handler's future is boxed separately. Otherwise every call would move a future as large as the largest one.
                 let answer: futures::future::BoxFuture<'_, Answer> = match call.method {
                     $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
                     other => {
@@ -168,12 +168,12 @@ impl Service {
         }
     }
 
-    /// Reads a request and checks its epoch, if its kind asks for that.
+    /// Decodes a request, and checks its epoch if the message type requires that.
     fn admit<M: Message>(&self, call: Incoming) -> Result<Request<M>, RpcError> {
         let Head { epoch, message } = message::decode_request::<M>(&call.head)?;
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
-            // Nodes compare their rows all the time, and nobody waits for that.
+            // Anti-entropy between nodes runs continuously and no client waits for it, so it does not count as client activity.
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();
             if is_for_client {

@@ -1,4 +1,4 @@
-//! The operator's requests to this node: workers and their variables, repairs, blocks in trouble, snapshots, findings.
+//! Handlers for operator requests: workers and their variables, repairs, block errors, metadata snapshots and verification findings.
 
 use super::{Answer, Request, Service, reply};
 use crate::blocks::Location;
@@ -16,9 +16,9 @@ use hayloft_proto::message::table::ReadRange;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// References of one block that are shown.
+/// The maximum number of references listed for one block.
 const MAX_REFERENCES: u32 = 1000;
-/// Blocks that one request may name.
+/// The maximum number of blocks in one request.
 const MAX_BLOCKS: usize = 10_000;
 const TRANQUILITY: &str = "-tranquility";
 

@@ -1,4 +1,4 @@
-//! Rows whose stored form is damaged: when somebody comes across one it is replaced by another replica's.
+//! Repair of corrupt rows: when a read finds one, it is replaced with another replica's copy.
 
 use super::Service;
 use crate::commit::Job;
@@ -14,7 +14,7 @@ pub(super) fn is_damaged<T>(read: &Result<T, RpcError>) -> bool {
 }
 
 impl Service {
-    /// Has a damaged row replaced in the background. One at a time is enough: who reads it again asks again.
+    /// Replaces a corrupt row in the background. Does nothing if a repair is already running; the next read of the row tries again.
     pub(super) fn repair_row(&self, row: ReadRow) {
         let Ok(alone) = self.repairing_row.clone().try_acquire_owned() else { return };
         let node = self.node.clone();
@@ -42,7 +42,7 @@ async fn replace(node: &Node, row: &ReadRow) -> Result<bool, RpcError> {
     let replicas = layout.read_set(layout.partition_of(&Hash::of(&row.partition_key)));
     for peer in replicas.unwrap_or_default().into_iter().filter(|peer| *peer != node.id) {
         let copy = cluster.call_at(layout.epoch, peer, row, Body::empty(), CALL_DEADLINE).await;
-        // Another may have it.
+        // If this peer has no copy or fails, try the next.
         let Ok(Some(bytes)) = copy.map(|(reply, _)| reply.row) else { continue };
         let rows = vec![RowBytes { table: row.table, bytes: bytes.into_vec() }];
         node.rows.submit_at(layout.epoch, Job::rows(WriteRows { mode: WriteMode::Merge, rows })).await?;

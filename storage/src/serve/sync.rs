@@ -1,10 +1,11 @@
-//! What other storage nodes ask to become equal to this one: sums, leaves, rows (`tables::compare`).
+//! Handlers for anti-entropy: other storage nodes read this node's fingerprint totals, leaves and rows (`tables::compare`).
 //!
-//! Guarantee: whoever asks at an epoch sees every write that was acknowledged here under an earlier one. The request is
-//! refused unless this node is at its epoch, and answered only after a commit barrier: from then on no write of an
-//! earlier epoch can follow. Partitions of which this node has no complete copy are refused.
+//! Guarantee: a request at one epoch sees every write that this node acknowledged under an earlier one. The request is refused unless this
+//! node is at the same epoch, and is served only after a commit barrier, which no write of an earlier epoch can follow. Partitions of which
+//! this node has no complete copy are refused.
 //!
-//! A node of an earlier release can't read an answer that names a table it lacks: while there is one, nobody compares that table.
+//! A node of an earlier release cannot decode a reply that names a table it does not know. Such a table is therefore not compared until all
+//! nodes know it.
 
 use super::{Answer, Request, Service, reply};
 use crate::node::Rows;

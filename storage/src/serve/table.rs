@@ -25,14 +25,14 @@ impl Service {
         reply(&WriteRowsReply { outcomes: done.rows })
     }
 
-    /// The cluster's time, by which locks end.
+    /// The current cluster time, against which the expiry of object locks is checked.
     pub(super) fn asked_ms(&self) -> Option<u64> {
         let ahead = self.node.control.membership.clock_offset_ms();
         let judges = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
         judges.then(|| self.node.env.wall_millis().saturating_add_signed(ahead))
     }
 
-    /// Every row must belong to a partition of ours.
+    /// Checks that every row belongs to a partition that this node serves.
     pub(super) fn check_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
         for row in rows {
             let key =

@@ -1,7 +1,8 @@
-//! Conditional writes on this replica: both phases, and what becomes of promises (`promise.rs`).
+//! The replica's side of conditional writes: prepare, accept, and the release, adoption and deletion of promises. `promise.rs` defines how
+//! promises are stored.
 //!
-//! A promise is removed when nobody needs it any more (`workers::gc::promises` finds those; the commit queue looks again before it
-//! removes one): what is stored of the row must refuse all that the promise refuses.
+//! A promise may be deleted only if the stored row or floor refuses every write that the promise refuses. `workers::gc::promises` finds
+//! candidates, and the commit queue checks each again before deleting it.
 
 use super::apply::How;
 use super::promise::{load, promise_key, read, row_of, save};
@@ -18,7 +19,7 @@ use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, Releas
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use serde_bytes::ByteBuf;
 
-/// What is stored of a row.
+/// The state of a row on this replica.
 struct Held {
     row: Option<CasRow>,
     row_stamp: RowStamp,
@@ -49,7 +50,7 @@ impl Tables {
         Ok((key, held))
     }
 
-    /// First phase of a conditional write.
+    /// Handles prepare (phase 1): returns the stored row and records the promise, unless the replica declines or refuses.
     pub fn prepare(
         &self,
         overlay: &mut Overlay<'_>,
@@ -82,7 +83,7 @@ impl Tables {
         Ok(PrepareRowReply { reply, row, floor, lineage: acceptor.lineage().clone(), companion_rows })
     }
 
-    /// Second phase. After an error, or a refusal, the caller discards the request.
+    /// Handles accept (phase 2). After an error or a refusal, the caller must discard the request's changes to the overlay.
     pub fn accept(
         &self,
         overlay: &mut Overlay<'_>,
@@ -120,7 +121,8 @@ impl Tables {
         Ok(reply)
     }
 
-    /// Takes a row that comes along with an accept, perhaps since an earlier try. The sort key, if it is an object's.
+    /// Applies a companion row of an accept. An object row with a stamp other than the ballot is merged as a copy. Returns the sort key if
+    /// it is an object row.
     fn apply_companion(
         self,
         overlay: &mut Overlay<'_>,
@@ -136,8 +138,9 @@ impl Tables {
         Ok(object.map(|object| object.sort_key()))
     }
 
-    /// If a plain write is of an object's tombstone and its delete marker, notes that the marker goes along, as an accept does. Or gives
-    /// the stamp of a version `null` that is in the way: the writer has to keep that first.
+    /// Handles a plain write that consists of an object's tombstone and its delete marker: records the marker as a companion row, as an
+    /// accept would. If the write would replace a `null` version, returns that version's stamp instead, because the writer must preserve
+    /// the version first.
     pub(super) fn admit_marker(
         self,
         overlay: &mut Overlay<'_>,
@@ -159,7 +162,7 @@ impl Tables {
         Ok(None)
     }
 
-    /// A proposer will not use these ballots.
+    /// Releases the promises for ballots that their proposer will never use.
     pub fn release(&self, overlay: &mut Overlay<'_>, ask: &ReleasePromises) -> Result<(), TablesError> {
         let row_key = self.key(&ask.row.partition_key, &ask.row.sort_key);
         let key = promise_key(ask.row.table, row_key.as_bytes());
@@ -170,7 +173,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Takes over what another replica has promised.
+    /// Adopts the promises and lineages of another replica.
     pub fn adopt(&self, overlay: &mut Overlay<'_>, entries: &[(Bytes, Bytes)]) -> Result<(), TablesError> {
         for (key, theirs) in entries {
             let mut acceptor = load(overlay, key)?;
@@ -181,8 +184,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Removes an entry that is still just so, if what is stored of its row says as much; if there is no row, the floor is
-    /// raised to the promise. False if it has to stay.
+    /// Deletes a promise entry if it still equals `value` and the stored row makes it redundant. If there is no row, the floor is raised to
+    /// the promise where necessary. Returns false if the entry must be kept.
     pub fn forget_promise(
         &self,
         overlay: &mut Overlay<'_>,
@@ -208,7 +211,8 @@ impl Tables {
     }
 }
 
-/// The row of an entry whose promise is above its row, so that it can't be forgotten: something has to be written above.
+/// Returns the entry's row key if its promise is above the stored row. Such a promise can be deleted only after the row has been rewritten
+/// with a higher stamp.
 pub fn unsettled(
     tables: Tables,
     view: &dyn View,

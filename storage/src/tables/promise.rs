@@ -1,7 +1,7 @@
-//! What this replica has promised to proposers of conditional writes (`common::cas`): how it is stored.
+//! Storage of the promises that this replica has made to proposers of conditional writes (`common::cas`).
 //!
-//! An entry stands beside the row, under its partition, table and key, whatever becomes of the row: it is no part of
-//! fingerprints and is not compared with other replicas. It is written in the same batch as what it is about.
+//! Each entry is keyed by partition, table and row key, and exists independently of its row. Entries are excluded from fingerprints, so
+//! anti-entropy does not compare them. An entry is written in the same batch as the row change that it belongs to.
 
 use super::{Overlay, TablesError};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
@@ -24,7 +24,7 @@ pub fn promise_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The row that an entry is about.
+/// Decodes a promise key into the key of its row.
 pub(super) fn row_of(key: &[u8]) -> Option<ReadRow> {
     let table = TableId::try_from(*key.get(2)?).ok().filter(|table| supports_cas(*table))?;
     let length = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
@@ -50,7 +50,7 @@ pub(super) fn save(overlay: &mut Overlay<'_>, key: Vec<u8>, acceptor: &Acceptor)
     }
 }
 
-/// Whether a plain write of the row at `row_key` may be acknowledged, as far as promises go; else what it must exceed.
+/// Checks a plain write of the row at `row_key` against its promise. The inner error is the stamp that a retry must exceed.
 pub(super) fn admits(
     overlay: &Overlay<'_>,
     table: TableId,
@@ -66,7 +66,7 @@ pub(super) fn admits(
 /// A stored key and an encoded acceptor.
 pub type Entry = (Bytes, Bytes);
 
-/// Up to `limit` entries of `range`, and where to go on.
+/// Returns up to `limit` entries of `range`, and the key at which the next page starts.
 pub fn entries(
     view: &dyn View,
     range: &KeyRange,
@@ -84,7 +84,7 @@ pub fn entries(
     Ok((found, next))
 }
 
-/// Removes everything, as if it had never been durable: for a planted bug.
+/// Deletes all promises. A planted bug uses this to simulate promises that are not durable.
 pub fn clear(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.scan(Space::Promise, &KeyRange::all(), Direction::Forward, &mut |key, _| {
@@ -94,7 +94,7 @@ pub fn clear(engine: &dyn Engine) -> Result<(), MetaError> {
     engine.commit(batch, true)
 }
 
-/// The entries of a partition, for another replica.
+/// Returns a page of a partition's entries, for another replica to adopt.
 pub fn page(view: &dyn View, partition: u16, from: &[u8]) -> Result<Promises, TablesError> {
     let mut range = KeyRange::prefix(&partition.to_be_bytes());
     if range.contains(from) {

@@ -1,4 +1,4 @@
-//! Garbage collection: removes data that nothing needs any more. The safety arguments are in `common/docs/garbage.md`.
+//! Garbage collection: removes data that nothing needs any more. The safety arguments are in `common/docs/garbage-collection.md`.
 //!
 //! Space is reclaimed in stages. [`drop_versions`] deletes the block references of overwritten and deleted versions, and
 //! [`check_references`] those of uploads that never committed ([`reference_scan`] queues all references for that check on demand). The
