@@ -135,7 +135,7 @@ impl Objects {
         write: &ConditionalWrite,
         goes: Option<Slot>,
     ) -> Result<Option<ObjectRow>, DomainError> {
-        let newest = write.row().and_then(ObjectRow::live).map_or(write.standing(), born);
+        let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), born);
         let is_left = |row: &ObjectRow| {
             Some(row.slot) != goes && row.live().is_some_and(|version| born(version) <= newest)
         };

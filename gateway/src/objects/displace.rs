@@ -49,7 +49,7 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 pub(super) fn is_in_place(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
     let fitted = |stamp| VersionId::kept(stamp);
-    id.is_versioned() && fitted(write.standing()) < id && id <= fitted(write.stamp())
+    id.is_versioned() && fitted(write.row_stamp()) < id && id <= fitted(write.stamp())
 }
 
 /// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.

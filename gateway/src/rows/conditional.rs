@@ -133,8 +133,8 @@ impl ConditionalWrite {
     }
 
     /// See [`hayloft_common::cas::Proposer::row_stamp`].
-    pub(crate) fn standing(&self) -> Stamp {
-        self.operation.standing()
+    pub(crate) fn row_stamp(&self) -> Stamp {
+        self.operation.row_stamp()
     }
 
     /// The stamp of the attempt that took effect. It may be that of an earlier request with the same idempotency token.
@@ -171,7 +171,7 @@ impl ConditionalWrite {
     ) -> Result<Self, DomainError> {
         let call = condition.as_ref().and_then(|condition| condition.call);
         if let Some(call) = call {
-            operation.mark(call);
+            operation.set_token(call);
         }
         let mut write = Self {
             operation,

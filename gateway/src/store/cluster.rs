@@ -222,7 +222,7 @@ impl Conditional for ConditionalCalls {
         self.0.stamp()
     }
 
-    fn standing(&self) -> Stamp {
+    fn row_stamp(&self) -> Stamp {
         self.0.row_stamp()
     }
 
@@ -238,8 +238,8 @@ impl Conditional for ConditionalCalls {
         self.0.may_repeat();
     }
 
-    fn mark(&mut self, mark: IdempotencyToken) {
-        self.0.set_token(mark);
+    fn set_token(&mut self, token: IdempotencyToken) {
+        self.0.set_token(token);
     }
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {

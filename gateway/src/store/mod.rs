@@ -104,7 +104,7 @@ pub trait Conditional: Send + Sync {
     fn stamp(&self) -> Stamp;
 
     /// See [`hayloft_common::cas::Proposer::row_stamp`].
-    fn standing(&self) -> Stamp;
+    fn row_stamp(&self) -> Stamp;
 
     /// Whether some node may hold the row of an earlier attempt. If so, the next attempt cannot reuse an unversioned version id.
     fn was_tried(&self) -> bool;
@@ -113,7 +113,7 @@ pub trait Conditional: Send + Sync {
     fn withdraw(&mut self, rows: Vec<ObjectRow>);
 
     /// Sets the request's idempotency token. Call this before `prepare`. See [`hayloft_common::cas::IdempotencyToken`].
-    fn mark(&mut self, mark: IdempotencyToken);
+    fn set_token(&mut self, token: IdempotencyToken);
 
     /// See [`hayloft_common::cas::Proposer::may_repeat`].
     fn may_repeat(&mut self);

@@ -178,7 +178,7 @@ impl Conditional for Operation {
         self.proposer.ballot()
     }
 
-    fn standing(&self) -> Stamp {
+    fn row_stamp(&self) -> Stamp {
         self.proposer.row_stamp()
     }
 
@@ -194,8 +194,8 @@ impl Conditional for Operation {
         self.proposer.may_repeat();
     }
 
-    fn mark(&mut self, mark: IdempotencyToken) {
-        self.mark = Some(mark);
+    fn set_token(&mut self, token: IdempotencyToken) {
+        self.mark = Some(token);
         self.proposer.set_token(mark);
     }
 
