@@ -196,7 +196,7 @@ impl Conditional for Operation {
 
     fn set_token(&mut self, token: IdempotencyToken) {
         self.mark = Some(token);
-        self.proposer.set_token(mark);
+        self.proposer.set_token(token);
     }
 
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError> {
