@@ -151,7 +151,7 @@ impl<'de> Deserializer<'de> for Same<'de> {
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let element = self.one()?;
         if !element.text.trim().is_empty() {
-            return Err(Error::custom(format_args!("{} contains both text and elements", element.name)));
+            return Err(Error::custom(format_args!("unexpected text in {}", element.name)));
         }
         visitor.visit_map(Fields { left: element.children.iter().collect(), value: Same(Vec::new()) })
     }
