@@ -16,9 +16,15 @@ export class Refused extends Error {
   }
 }
 
+/** @type {Record<number, string>} */
+const REASONS = { 403: "Access denied.", 404: "It does not exist." };
+
 /** @param {Response} response */
 async function refusal(response) {
   const text = await response.text();
+  // A response to HEAD has no body.
+  if (!text)
+    return new Refused(response.status, "", REASONS[response.status] ?? `The gateway answered ${response.status}.`);
   if ((response.headers.get("content-type") ?? "").includes("json")) {
     /** @type {Partial<Api.ErrorBody>} */
     const { code = "", message = text, location } = JSON.parse(text);

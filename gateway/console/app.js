@@ -1,6 +1,6 @@
 // The shell around all pages: the session, the navigation and the router.
 
-import { ask } from "./api.js";
+import { ask, Refused } from "./api.js";
 import { h, replace } from "./dom.js";
 import { banner, watchHealth } from "./health.js";
 import { icon, logo } from "./icons.js";
@@ -30,6 +30,8 @@ import { uploads } from "./upload.js";
 
 /** Tells the script in `index.html` that requesting a page's data early is likely to succeed. */
 const SIGNED_IN_HINT = "hayloft signed in";
+/** Before a page is loaded again because the gateway could not be reached. */
+const RETRY_DELAY = 5000;
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 const main = h("main", { id: "main", tabindex: "-1" });
@@ -117,17 +119,24 @@ async function route() {
     stopPage = stop;
     replace(main, content);
   } catch (error) {
-    if (current === navigation)
-      replace(main, h("div", { class: "page" }, pageHeader(page.title), failure(error, route)));
+    if (current !== navigation) return;
+    replace(main, h("div", { class: "page" }, pageHeader(page.title), failure(error, route)));
+    if (error instanceof Refused && error.status === 0) {
+      const timer = setTimeout(route, RETRY_DELAY);
+      stopPage = () => clearTimeout(timer);
+    }
   }
 }
 
-/** @param {Session} user */
-function signIn(user) {
+/**
+ * @param {Session} user
+ * @param {boolean} [hasEnded] whether the user's session ended while in use
+ */
+function signIn(user, hasEnded = false) {
   leavePage();
   stopHealth?.();
   localStorage.removeItem(SIGNED_IN_HINT);
-  showSignIn(app, user, start);
+  showSignIn(app, user, hasEnded, start);
 }
 
 async function start() {
@@ -152,7 +161,7 @@ addEventListener("hashchange", ({ oldURL, newURL }) => {
 addEventListener("signed-out", () => {
   if (!session?.signedIn) return;
   session.signedIn = false;
-  signIn(session);
+  signIn(session, true);
 });
 addEventListener("beforeunload", (event) => {
   if (uploads.isBusy()) event.preventDefault();

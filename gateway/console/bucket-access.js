@@ -5,7 +5,7 @@ import { act, read } from "./api.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
 import { settingsLink } from "./links.js";
-import { publication, publish } from "./policy.js";
+import { isPublishedAsWebsite, publication, publish } from "./policy.js";
 import { ask, badge, button, card, copyable, empty, iconButton, input, manualLink, notice, table } from "./ui.js";
 
 /** @typedef {import("./bucket-model.js").Bucket} Bucket */
@@ -131,7 +131,9 @@ function publicCard(bucket) {
   ];
   const isPublic = info.access?.public;
   const policy = h("a", { href: settingsLink(name, "policy") }, "policy");
-  const source = info.websiteAccess ? h("a", { href: settingsLink(name, "website") }, "website") : policy;
+  const source = isPublishedAsWebsite(settings.policy)
+    ? h("a", { href: settingsLink(name, "website") }, "website")
+    : policy;
   const address =
     published && `${session.s3.url}/${name}/${published.prefix.split("/").map(encodeURIComponent).join("/")}`;
   return card(

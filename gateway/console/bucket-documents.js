@@ -82,7 +82,9 @@ export function policyTab(bucket) {
   });
   const question = {
     title: "Delete the bucket policy?",
-    text: "What it allows and what it denies both end. Key rights stay.",
+    text: bucket.isProtected
+      ? "This ends the bucket's protection: its keys can then delete versions permanently."
+      : "What it allows and what it denies both end. Key rights stay.",
     action: "Delete policy",
     kind: "danger",
   };

@@ -3,7 +3,7 @@
 import { act, read } from "./api.js";
 import { count } from "./format.js";
 import { isSameDocument, retentionDays } from "./rules.js";
-import { ask, say } from "./ui.js";
+import { confirmSave, say } from "./ui.js";
 
 /**
  * The settings that have forms, in their stored form.
@@ -79,9 +79,6 @@ export class Bucket {
       action: "Shorten retention",
       kind: "danger",
     };
-    await new Promise((resolve, reject) => {
-      const dialog = ask(question, resolve);
-      dialog.addEventListener("close", () => reject(new Error("Not saved: the shorter retention was not confirmed.")));
-    });
+    await confirmSave(question);
   }
 }

@@ -1,7 +1,6 @@
 // The Versioning tab: versioning, protection, object lock, snapshots and restores.
 
 import { act } from "./api.js";
-
 import { h } from "./dom.js";
 import { count, moment } from "./format.js";
 import { linkTo } from "./links.js";
@@ -128,6 +127,24 @@ function lockCard(bucket) {
 }
 
 /**
+ * Runs all batches of a restore, and sums their counts.
+ * @param {Api.RestoreObjects} request
+ */
+async function restoreAll(request) {
+  const sum = { restored: 0, removed: 0 };
+  /** @type {string | null | undefined} */
+  let after;
+  do {
+    /** @type {Api.RestoredObjects} */
+    const batch = await act("RestoreObjects", { ...request, after });
+    sum.restored += batch.restored;
+    sum.removed += batch.removed;
+    after = batch.next;
+  } while (after);
+  return sum;
+}
+
+/**
  * @param {Bucket} bucket
  * @param {string} [snapshot] absent to ask for a time
  */
@@ -139,28 +156,26 @@ function restore(bucket, snapshot) {
     { name: "prefix", label: "Prefix", placeholder: "Whole bucket" },
     { name: "exact", label: "Also delete objects that were created later", type: "checkbox" },
   ];
-  const text =
-    "Objects return to their state at that time. A restore only adds versions, so another restore can undo it.";
-  const title = snapshot ? `Restore from ${snapshot}?` : "Restore to a point in time";
-  ask({ title, text, fields, action: "Restore", kind: "danger" }, async ({ time = "", prefix = "", exact }) => {
-    const request = {
-      bucketId: bucket.info.id,
-      prefix,
-      at: snapshot ?? new Date(time).toISOString(),
-      exact: Boolean(exact),
+  const text = "Objects return to their state at that time. The next step shows what would change.";
+  const title = snapshot ? `Restore from ${snapshot}` : "Restore to a point in time";
+  ask({ title, text, fields, action: "Continue" }, async ({ time = "", prefix = "", exact }) => {
+    const at = snapshot ?? new Date(time).toISOString();
+    const request = { bucketId: bucket.info.id, prefix, at, exact: Boolean(exact) };
+    const { restored, removed } = await restoreAll({ ...request, dryRun: true });
+    const isTooEarly = !snapshot && Date.parse(at) < Date.parse(bucket.info.created);
+    const hint = isTooEarly ? ` That time is before the bucket was created, on ${moment(bucket.info.created)}.` : "";
+    if (restored + removed === 0) throw new Error(`Nothing would change.${hint}`);
+    const question = {
+      title: `Restore ${count(restored, "object")} and delete ${count(removed, "newer object")}?`,
+      text: `A restore only adds versions, so another restore can undo it.${hint}`,
+      action: "Restore",
+      kind: "danger",
     };
-    let [restored, removed] = [0, 0];
-    /** @type {string | null | undefined} */
-    let after;
-    do {
-      /** @type {Api.RestoredObjects} */
-      const batch = await act("RestoreObjects", { ...request, after });
-      restored += batch.restored;
-      removed += batch.removed;
-      after = batch.next;
-    } while (after);
-    say(`Restored ${count(restored, "object")} and deleted ${count(removed, "newer object")}.`);
-    await bucket.reload();
+    ask(question, async () => {
+      const done = await restoreAll(request);
+      say(`Restored ${count(done.restored, "object")} and deleted ${count(done.removed, "newer object")}.`);
+      await bucket.reload();
+    });
   });
 }
 

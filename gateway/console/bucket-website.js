@@ -55,21 +55,19 @@ export function websiteTab(bucket) {
       hint: "Served for a missing page, such as 404.html.",
     },
   ];
-  const question = {
-    title: "Website",
-    text: "Everyone can then read all objects of this bucket.",
-    fields,
-    action: "Save",
-  };
+  const enable = () =>
+    ask(
+      { title: "Website", text: "Everyone can then read all objects of this bucket.", fields, action: "Save" },
+      ({ index, error }) =>
+        bucket.update({ websiteAccess: { enabled: true, indexDocument: index, errorDocument: error || null } }),
+    );
+  // Only the document: `websiteAccess` would also publish a bucket whose policy allows less.
   const edit = () =>
-    ask(question, ({ index, error }) =>
-      bucket.update({
-        websiteAccess: {
-          enabled: true,
-          indexDocument: index,
-          errorDocument: error || null,
-          routingRules: site?.routingRules,
-        },
+    ask({ title: "Website", fields, action: "Save" }, ({ index, error }) =>
+      bucket.put("website", {
+        ...bucket.settings.website,
+        IndexDocument: { Suffix: index },
+        ErrorDocument: error ? { Key: error } : undefined,
       }),
     );
   const text = ["Serve the objects as a static website. ", manualLink("s3#websites")];
@@ -81,7 +79,7 @@ export function websiteTab(bucket) {
     return card(
       "Website",
       { text },
-      empty("website", "Not a website", reason, button("Enable website", edit, "main", { disabled: isBlocked })),
+      empty("website", "Not a website", reason, button("Enable website", enable, "main", { disabled: isBlocked })),
     );
   }
   const removal = {

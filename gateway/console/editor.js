@@ -52,7 +52,11 @@ export class Editor {
     });
     const text = h("div", { class: "editor-text" }, this.#copy, this.#area);
     this.element = h("div", { class: "editor" }, h("div", { class: "editor-scroll" }, text), this.#status);
-    this.#area.addEventListener("input", () => this.#draw(this.#syntaxProblem()));
+    this.#area.addEventListener("input", () => {
+      // Text pasted from a file may begin with an invisible byte order mark.
+      if (this.value.startsWith("\uFEFF")) this.#area.setRangeText("", 0, 1);
+      this.#draw(this.#syntaxProblem());
+    });
     this.#area.addEventListener("beforeinput", (event) => this.#keepIndentation(event));
     this.value = value;
   }

@@ -29,20 +29,23 @@ const FACTORS = ["1", "2", "3", "5"];
  * @param {Api.ClusterLayout} current
  * @param {Api.LayoutStatistics} statistics
  * @param {(id: string) => string} name
+ * @param {number | undefined} stored bytes in the cluster, each counted once
  */
-function comparison(current, statistics, name) {
+function comparison(current, statistics, name, stored) {
+  const partitions = 2 ** (current.parameters.partitionBits ?? 8);
+  const partitionBytes = stored === undefined ? statistics.partitionSize : stored / partitions;
   const before = new Map(current.roles.map((role) => [role.id, role]));
   const rows = statistics.zones.flatMap((zone) =>
     zone.nodes.map((node) => {
       const role = before.get(node.id);
       before.delete(node.id);
-      const fetched = current.version > 0 ? node.newPartitions * statistics.partitionSize : 0;
+      const fetched = current.version > 0 ? Math.ceil(node.newPartitions * partitionBytes) : 0;
       return [
         name(node.id),
         zone.name,
         role ? size(role.usableCapacity ?? 0) : "New",
         size(node.usableCapacity),
-        fetched ? `up to ${size(fetched)}` : "–",
+        fetched ? `${stored === undefined ? "up to" : "about"} ${size(fetched)}` : "–",
       ];
     }),
   );
@@ -53,7 +56,7 @@ function comparison(current, statistics, name) {
     "Removed",
     "–",
   ]);
-  const usableNow = current.partitionSize * 2 ** (current.parameters.partitionBits ?? 8);
+  const usableNow = current.partitionSize * partitions;
   const { replicationFactor, effectiveZoneRedundancy, effectiveCapacity } = statistics;
   return [
     facts([
@@ -189,13 +192,15 @@ export async function showLayout(place) {
     const shown = await act("PreviewClusterLayoutChanges", undefined);
     if ("error" in shown) throw new Error(shown.error);
     const { version, warnings = [] } = shown.newLayout;
+    // A token may have the scope to change the layout, but not to read the health.
+    const stored = (await read("GetClusterHealth").catch(() => null))?.stored;
     replace(
       result,
       card(
         `Preview of version ${version}`,
         { text: "These changes are staged. Nothing moves until you apply them." },
         warningList(warnings),
-        shown.statistics && comparison(layout, shown.statistics, name),
+        shown.statistics && comparison(layout, shown.statistics, name, stored?.bytes),
         h(
           "details",
           {},

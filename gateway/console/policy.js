@@ -6,6 +6,8 @@
 /** @typedef {{prefix: string, list: boolean}} Publication */
 
 const PUBLISHED = "HayloftPublish";
+/** The statement that the gateway adds when a website is enabled. */
+const WEBSITE = "HayloftWebsite";
 
 /** @param {string} bucket */
 const arn = (bucket) => `arn:aws:s3:::${bucket}`;
@@ -55,6 +57,11 @@ export function publication(setting) {
   const canonical = (/** @type {Statement[]} */ statements) =>
     JSON.stringify(statements.map((statement) => Object.entries(statement).sort()));
   return canonical(own) === canonical(publicStatements(setting.Bucket, found)) ? found : "custom";
+}
+
+/** @param {PolicySetting | undefined} setting */
+export function isPublishedAsWebsite(setting) {
+  return parse(setting).statements.some((statement) => statement.Sid === WEBSITE);
 }
 
 /**

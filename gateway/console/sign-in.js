@@ -41,9 +41,11 @@ const METHODS = {
 /**
  * @param {HTMLElement} place
  * @param {import("./app.js").Session} session
+ * @param {boolean} hasEnded whether that session ended while in use
  * @param {() => Promise<void>} done called after signing in
  */
-export function showSignIn(place, session, done) {
+export function showSignIn(place, session, hasEnded, done) {
+  const method = session.accessKeyId ? "key" : "token";
   const current = h("div");
   /** @param {string} name */
   const choose = (name) => {
@@ -59,6 +61,7 @@ export function showSignIn(place, session, done) {
       { class: "sign-in" },
       logo(),
       h("h1", {}, "Sign in to Hayloft"),
+      hasEnded && notice("info", "Your session has ended. Sign in again."),
       !session.isPrivate &&
         notice("warn", "This connection does not use TLS. Anyone on the network path can read what you type."),
       h(
@@ -71,7 +74,7 @@ export function showSignIn(place, session, done) {
             ["token", "Operator"],
             ["key", "Access key"],
           ],
-          "token",
+          method,
           choose,
         ),
         current,
@@ -79,5 +82,5 @@ export function showSignIn(place, session, done) {
     ),
   );
   document.title = "Sign in – Hayloft";
-  choose("token");
+  choose(method);
 }

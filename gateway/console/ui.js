@@ -1,5 +1,6 @@
 // Components that all pages share. Their styles are in `styles/`.
 
+import { Refused } from "./api.js";
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
 
@@ -120,6 +121,7 @@ export function loading() {
  */
 export function failure(error, retry) {
   const text = h("span", { role: "alert" }, messageOf(error));
+  if (error instanceof Refused && error.status === 403) return empty("lock", "No access", text);
   return empty("warn", "This could not be loaded", text, button("Try again", retry, "", { icon: "refresh" }));
 }
 
@@ -287,6 +289,7 @@ export function input(field) {
   } else {
     const autocomplete = { password: "current-password", username: "username" }[type] ?? "off";
     control = h("input", { ...common, type: type === "username" ? "text" : type, value, checked, autocomplete });
+    if (type === "datetime-local") control.step = "1";
   }
   const text = h("label", { for: id }, label);
   const isCheck = type === "checkbox" || type === "radio";
@@ -361,6 +364,17 @@ export function ask({ title, text, fields = [], action, kind = "main", confirm }
   });
   const dialog = open(h("dialog", { "aria-label": title }, h("h2", {}, title), body));
   return dialog;
+}
+
+/**
+ * Asks before a form is saved. Rejects if the user declines, so that the form stays open.
+ * @param {Parameters<typeof ask>[0]} question
+ */
+export function confirmSave(question) {
+  return new Promise((resolve, reject) => {
+    const dialog = ask(question, resolve);
+    dialog.addEventListener("close", () => reject(new Error("Not saved: the change was not confirmed.")));
+  });
 }
 
 /**

@@ -104,7 +104,7 @@ export function interrupted(bucket) {
     );
     if (matches.length === 0)
       return say("These files are not the interrupted ones, or they have changed since.", "bad");
-    uploads.add(bucket, matches);
+    uploads.add(bucket, matches, true);
     element.remove();
   });
   const abort = async () => {

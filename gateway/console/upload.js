@@ -5,7 +5,7 @@ import { checksum, place, s3, textOf, toXml, xmlOf } from "./api.js";
 import { h, replace } from "./dom.js";
 import { count, size } from "./format.js";
 import { icon } from "./icons.js";
-import { iconButton, messageOf } from "./ui.js";
+import { button, iconButton, messageOf } from "./ui.js";
 
 /** The largest file that goes in one request, and the smallest part. */
 const PART = 16 * 2 ** 20;
@@ -25,7 +25,7 @@ const ROWS_SHOWN = 100;
  * @property {number} size
  * @property {number} changed the file's modification time, which tells it from another of the same name
  */
-/** @typedef {{file: File, bucket: string, key: string, sent: number, state: "queued" | "running" | "done" | "failed" | "cancelled", error?: string, stop: AbortController, row: HTMLElement}} Upload */
+/** @typedef {{file: File, bucket: string, key: string, sent: number, state: "queued" | "running" | "done" | "failed" | "cancelled" | "exists", mayReplace: boolean, error?: string, stop: AbortController, row: HTMLElement}} Upload */
 
 /** @param {Upload} upload */
 const isActive = ({ state }) => state === "queued" || state === "running";
@@ -109,12 +109,13 @@ class Uploads extends EventTarget {
   /**
    * @param {string} bucket
    * @param {{file: File, key: string}[]} files
+   * @param {boolean} [mayReplace] otherwise a file whose key exists waits for the user's decision
    */
-  add(bucket, files) {
+  add(bucket, files, mayReplace = false) {
     for (const { file, key } of files) {
       const row = h("li");
       /** @type {Upload} */
-      const upload = { file, bucket, key, sent: 0, state: "queued", stop: new AbortController(), row };
+      const upload = { file, bucket, key, sent: 0, state: "queued", mayReplace, stop: new AbortController(), row };
       this.all.push(upload);
       this.draw(upload);
     }
@@ -139,14 +140,39 @@ class Uploads extends EventTarget {
     upload.state = "running";
     this.draw(upload);
     try {
-      await (upload.file.size <= PART ? this.sendWhole(upload) : this.sendInParts(upload));
-      upload.state = "done";
-      this.dispatchEvent(new Event("uploaded"));
+      if (!upload.mayReplace && (await this.exists(upload))) {
+        upload.state = "exists";
+      } else {
+        await (upload.file.size <= PART ? this.sendWhole(upload) : this.sendInParts(upload));
+        upload.state = "done";
+        this.dispatchEvent(new Event("uploaded"));
+      }
     } catch (error) {
       upload.state = upload.stop.signal.aborted ? "cancelled" : "failed";
       upload.error = messageOf(error);
     }
     this.draw(upload);
+    this.showPanel();
+  }
+
+  /**
+   * False also if the user may not read the object: the upload then shows whether writing is allowed.
+   * @param {Upload} upload
+   */
+  exists(upload) {
+    return this.retry(upload, () => s3("HEAD", place(upload.bucket, upload.key))).then(
+      () => true,
+      () => false,
+    );
+  }
+
+  /** @param {Upload[]} existing */
+  overwrite(existing) {
+    for (const upload of existing) {
+      Object.assign(upload, { state: "queued", mayReplace: true });
+      this.draw(upload);
+    }
+    this.next();
     this.showPanel();
   }
 
@@ -292,6 +318,7 @@ class Uploads extends EventTarget {
       done: size(file.size),
       failed: `Failed: ${upload.error}`,
       cancelled: "Cancelled",
+      exists: "Not uploaded: an object of this name exists",
     }[state];
     const part = file.size ? sent / file.size : 1;
     // Updating in place keeps the focus on the button.
@@ -315,7 +342,9 @@ class Uploads extends EventTarget {
     };
     const action = isActive(upload)
       ? iconButton("close", `Cancel ${key}`, cancel)
-      : iconButton("refresh", `Retry ${key}`, retry);
+      : state === "exists"
+        ? button("Replace", () => this.overwrite([upload]), "small", { "aria-label": `Replace ${key}` })
+        : iconButton("refresh", `Retry ${key}`, retry);
     replace(
       row,
       h(
@@ -334,6 +363,7 @@ class Uploads extends EventTarget {
     if (this.all.length === 0) return;
     const inState = (/** @type {string[]} */ ...states) => this.all.filter((upload) => states.includes(upload.state));
     const [active, failed, done] = [this.all.filter(isActive), inState("failed"), inState("done")];
+    const existing = inState("exists");
     const title = active.length
       ? `Uploading ${count(active.length, "file")}`
       : `${count(done.length, "file")} uploaded`;
@@ -341,7 +371,7 @@ class Uploads extends EventTarget {
       this.all = this.all.filter(isActive);
       this.showPanel();
     };
-    const rows = [...failed, ...active, ...inState("cancelled"), ...done]
+    const rows = [...existing, ...failed, ...active, ...inState("cancelled"), ...done]
       .slice(0, ROWS_SHOWN)
       .map((upload) => upload.row);
     this.panel = h(
@@ -355,7 +385,9 @@ class Uploads extends EventTarget {
           { class: "grow" },
           title,
           failed.length > 0 && h("span", { class: "bad" }, `, ${failed.length} failed`),
+          existing.length > 0 && `, ${existing.length} skipped`,
         ),
+        existing.length > 1 && button("Replace all", () => this.overwrite(existing), "small"),
         active.length < this.all.length && iconButton("close", "Clear finished uploads", clear),
       ),
       h("ul", { class: "plain", tabindex: "0", "aria-label": "Files" }, rows),

@@ -299,7 +299,7 @@ def test_an_archive_holds_what_get_object_gives(site: Site) -> None:
         rule("Deny", site.member, "s3:GetObject", f"{site.bucket}/zip/payroll/*"),
         rule("Deny", site.member, "s3:GetObject", f"{site.bucket}/*", StringEquals=secret),
     )
-    assert site.member.archive(site.bucket, "zip/") == ["zip/open"]
+    assert site.member.archive(site.bucket, "zip/") == ["zip/open", "hayloft-access-denied.txt"]
     assert site.guest.archive(site.bucket, "zip/") == []
     site.policy(rule("Deny", site.member, "s3:ListBucket", site.bucket))
     assert site.member.archive(site.bucket, "zip/") == []

@@ -132,6 +132,21 @@ def test_a_private_bucket_and_a_website(home: Cluster, operator: BrowserContext)
     page.close()
 
 
+def test_editing_a_website_does_not_widen_its_public_access(home: Cluster, operator: BrowserContext) -> None:
+    home.ctl("bucket", "create", "partly")
+    home.ctl("bucket", "set", "partly", "website", json.dumps({"IndexDocument": {"Suffix": "i.html"}}))
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::partly/pub/*"}
+    home.ctl("bucket", "set", "partly", "policy", json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    before = settings(home, "partly")
+    page = opened(home, operator, "settings/partly/website")
+    press(page, "Edit")
+    submit(page, "Save")
+    assert settings(home, "partly") == before
+    tab(page, "Access")
+    expect(page.get_by_text("This comes from")).to_contain_text("the bucket's policy")
+    page.close()
+
+
 def test_a_thousand_buckets_need_one_page_of_rows_and_sizes(home: Cluster, operator: BrowserContext) -> None:
     about = {"created": "2030-01-01T00:00:00Z", "localAliases": []}
     buckets = [{"id": f"{i:032x}", "globalAliases": [f"b-{i:04}"], **about} for i in range(1000)]
@@ -210,6 +225,7 @@ def test_the_policy_editor_shows_errors_at_their_place(home: Cluster, operator: 
     for text, place, message in [
         ('{\n "a": 1,\n}', "Line 2, column 8", "Remove this comma"),
         ('{\n "a": 1\n "b": 2}', "Line 2, column 7", "Expected a comma"),
+        ('\ufeff{"a": 1,}', "Line 1, column 8", "Remove this comma"),
         ('{"a": "b}', "Line 1, column 7", "no closing quote"),
         ("{'a': 1}", "Line 1, column 2", "double quotes"),
         ('{"a": 1, "a": 2}', "Line 1, column 10", "appears twice"),
@@ -270,6 +286,11 @@ def test_lifecycle_forms_lose_nothing(home: Cluster, operator: BrowserContext) -
     press(page, "Add rule")
     press(page, "Save rule")
     expect(page.get_by_text("at least one action")).to_be_visible()
+    page.get_by_label("Expire after days").fill("1")
+    press(page, "Save rule")
+    press(page.get_by_role("dialog", name="Expire all objects of logs?"), "Cancel")
+    expect(page.get_by_text("Not saved")).to_be_visible()
+    page.get_by_label("Expire after days").fill("")
     page.get_by_label("Rule name").fill("uploads")
     page.get_by_label("Abort incomplete uploads").fill("7")
     submit(page, "Save rule")
@@ -314,6 +335,10 @@ def test_weakening_a_protected_bucket_is_confirmed(home: Cluster, operator: Brow
     home.ctl("bucket", "create", "vault", "--protect", "30d")
     page = opened(home, operator, "settings/vault/versioning")
     expect(page.get_by_text("expire after 30 days")).to_be_visible()
+    tab(page, "Policy")
+    press(page, "Delete policy")
+    expect(page.get_by_role("dialog")).to_contain_text("ends the bucket's protection")
+    submit(page, "Cancel")
     tab(page, "Lifecycle")
     press(page, "Edit protect")
     page.get_by_label("Delete permanently after days").fill("1")
@@ -352,7 +377,17 @@ def test_versioning_snapshots_and_object_lock(home: Cluster, operator: BrowserCo
     press(page, "Close")
     expect(page).not_to_have_url(re.compile("object="))
     tab(page, "Versioning")
+    press(page, "Restore to a time")
+    page.get_by_label("Point in time", exact=True).fill("2020-01-01T00:00:30")
+    page.get_by_label("Also delete").check()
+    press(page, "Continue")
+    question = page.get_by_role("dialog", name="Restore 0 objects and delete 1 newer object?")
+    expect(question).to_contain_text("before the bucket was created")
+    expect(page.get_by_role("dialog")).to_have_count(1)
+    submit(page, "Cancel")
+    assert s3.get_object(Bucket="records", Key="a.txt")["Body"].read() == b"second"
     press(page, "Restore from monday")
+    press(page, "Continue")
     submit(page, "Restore")
     assert s3.get_object(Bucket="records", Key="a.txt")["Body"].read() == b"first"
     press(page, "Drop monday")

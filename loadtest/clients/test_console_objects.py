@@ -314,14 +314,38 @@ def test_a_folder_is_uploaded_and_a_refused_file_is_retried(
     (tmp_path / "trip/b.txt").write_text("b")
     page = opened(home, operator, "objects/trips/2030/")
     refusal = "<Error><Message>Over quota</Message></Error>"
-    page.route(re.compile("b.txt"), lambda route: route.fulfill(status=403, body=refusal), times=1)
+    page.route(re.compile("b.txt"), lambda route: route.fulfill(status=403, body=refusal))
     page.locator("#choose-folder").set_input_files(tmp_path / "trip")
     expect(page.get_by_text("1 file uploaded, 1 failed")).to_be_visible()
     expect(page.get_by_text("Failed: Over quota")).to_be_visible()
+    page.unroute(re.compile("b.txt"))
     press(page, "Retry 2030/trip/b.txt")
     expect(page.get_by_text("2 files uploaded")).to_be_visible()
     keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket="trips")["Contents"]]
     assert keys == ["2030/trip/b.txt", "2030/trip/day 1/a.txt"]
+    page.close()
+
+
+def test_an_upload_replaces_an_object_only_when_asked_to(home: Cluster, operator: BrowserContext) -> None:
+    s3 = home.client()
+    s3.create_bucket(Bucket="drafts")
+    for key in "abc":
+        s3.put_object(Bucket="drafts", Key=key, Body=b"old")
+
+    def contents() -> list[bytes]:
+        return [s3.get_object(Bucket="drafts", Key=key)["Body"].read() for key in "abcd"]
+
+    page = opened(home, operator, "objects/drafts")
+    files = [{"name": key, "mimeType": "text/plain", "buffer": b"new"} for key in "abcd"]
+    page.locator("#choose-files").set_input_files(files)
+    expect(page.get_by_text("1 file uploaded, 3 skipped")).to_be_visible()
+    check_page(page)
+    press(page, "Replace b")
+    expect(page.get_by_text("2 files uploaded, 2 skipped")).to_be_visible()
+    assert contents() == [b"old", b"new", b"old", b"new"]
+    press(page, "Replace all")
+    expect(page.get_by_text("4 files uploaded")).to_be_visible()
+    assert contents() == [b"new"] * 4
     page.close()
 
 

@@ -1,6 +1,6 @@
 //! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
 //!
-//! Objects that the caller may not read are left out.
+//! Objects that the caller may not read are left out, and named in a last entry so that the archive does not look complete.
 
 use super::Console;
 use super::answer::{Answer, Denied};
@@ -16,7 +16,7 @@ use crate::s3::actions::{self, Call};
 use crate::s3::operation::{GET_OBJECT, LIST_OBJECTS};
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _};
 use hayloft_common::limits::MAX_LIST_PAGE;
 use http::request::Parts;
 use http::{HeaderValue, Response, header};
@@ -26,6 +26,10 @@ use tokio::sync::mpsc::{self, Sender};
 
 /// Chunks buffered for the connection.
 const WAITING: usize = 4;
+/// The entry that names the objects that were left out.
+const DENIED_LIST: &str = "hayloft-access-denied.txt";
+/// Keys that it names. Further ones are only counted.
+const MAX_DENIED_NAMES: usize = 1000;
 
 /// The browser closed the connection.
 struct Gone;
@@ -73,9 +77,11 @@ impl Console {
         let folder = prefix.trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
         let name = format!("{}.zip", folder.unwrap_or(bucket));
         let (sender, mut pieces) = mpsc::channel(WAITING);
-        let gateway = self.gateway.clone();
+        let (gateway, now_ms) = (self.gateway.clone(), self.env.wall_millis());
         self.env.spawn("archive", async move {
-            if let Err(Ended::Failed(error)) = write(&gateway, &listing, &prefix, &names, &sender).await {
+            if let Err(Ended::Failed(error)) =
+                write(&gateway, &listing, &prefix, &names, now_ms, &sender).await
+            {
                 // The connection breaks, so that a partial archive does not look complete.
                 let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
             }
@@ -111,8 +117,18 @@ fn access_request(requester: &Requester, call: Call<'_>) -> Result<AccessRequest
     actions::access_request(requester.clone(), call).map_err(|error| DomainError::Internal(error.to_string()))
 }
 
-/// Opens a listed object as a GetObject of its own. `None` if that is denied, or the object was deleted meanwhile.
-async fn open(gateway: &Gateway, listing: &Permit, key: &str) -> Result<Option<OpenObject>, DomainError> {
+/// Why a listed object is not in the archive.
+enum Skipped {
+    Denied,
+    Deleted,
+}
+
+/// Opens a listed object as a GetObject of its own.
+async fn open(
+    gateway: &Gateway,
+    listing: &Permit,
+    key: &str,
+) -> Result<Result<OpenObject, Skipped>, DomainError> {
     let AccessRequest { requester, bucket, .. } = listing.request();
     let read = access_request(requester, Call::plain(&GET_OBJECT, bucket, key))?;
     let permit = match authorize::authorize(gateway, read).await {
@@ -120,13 +136,14 @@ async fn open(gateway: &Gateway, listing: &Permit, key: &str) -> Result<Option<O
         Err(NotAuthorized::Denied { .. }) => {
             // A caller who has lost all access gets a broken download, not an archive that looks complete.
             listing.confirm(gateway).await?;
-            return Ok(None);
+            return Ok(Err(Skipped::Denied));
         }
         Err(NotAuthorized::Failed(error)) => return Err(error),
     };
     match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
-        Ok(open) => Ok(permit.check_object(open.head.metadata()).is_ok().then_some(open)),
-        Err(DomainError::NoSuchKey { .. }) => Ok(None),
+        Ok(open) if permit.check_object(open.head.metadata()).is_ok() => Ok(Ok(open)),
+        Ok(_) => Ok(Err(Skipped::Denied)),
+        Err(DomainError::NoSuchKey { .. }) => Ok(Err(Skipped::Deleted)),
         Err(error) => Err(error),
     }
 }
@@ -140,11 +157,13 @@ async fn write(
     listing: &Permit,
     prefix: &str,
     names: &[String],
+    now_ms: u64,
     to: &Sender<io::Result<Bytes>>,
 ) -> Result<(), Ended> {
     // Names in the archive begin with the folder itself.
     let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
-    let mut archive = Archive { gateway, listing, above, zip: Zip::default(), to };
+    let mut archive =
+        Archive { gateway, listing, above, zip: Zip::default(), to, denied: 0, denied_names: Vec::new() };
     for name in names {
         let key = format!("{prefix}{name}");
         if is_folder(name) {
@@ -153,6 +172,7 @@ async fn write(
             archive.add_object(&key).await?;
         }
     }
+    archive.add_denied_list(now_ms).await?;
     Ok(send(to, archive.zip.finish()).await?)
 }
 
@@ -164,6 +184,8 @@ struct Archive<'a> {
     above: usize,
     zip: Zip,
     to: &'a Sender<io::Result<Bytes>>,
+    denied: u64,
+    denied_names: Vec<String>,
 }
 
 impl Archive<'_> {
@@ -186,12 +208,40 @@ impl Archive<'_> {
     }
 
     async fn add_object(&mut self, key: &str) -> Result<(), Ended> {
-        let Some(open) = open(self.gateway, self.listing, key).await? else { return Ok(()) };
-        let version = &open.head.version;
+        let open = match open(self.gateway, self.listing, key).await? {
+            Ok(open) => open,
+            Err(Skipped::Deleted) => return Ok(()),
+            Err(Skipped::Denied) => {
+                self.denied += 1;
+                if self.denied_names.len() < MAX_DENIED_NAMES {
+                    self.denied_names.push(key.escape_debug().to_string());
+                }
+                return Ok(());
+            }
+        };
+        let (size, modified_ms) = (open.head.version.size, open.head.version.modified_ms);
         let name = key.get(self.above..).unwrap_or(key).trim_start_matches('/');
-        send(self.to, self.zip.begin(name, version.size, version.modified_ms)).await?;
+        self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await
+    }
+
+    async fn add_denied_list(&mut self, now_ms: u64) -> Result<(), Ended> {
+        if self.denied == 0 {
+            return Ok(());
+        }
+        let (count, names) = (self.denied, self.denied_names.join("\n"));
+        let text = Bytes::from(format!("Objects left out because access was denied: {count}\n\n{names}\n"));
+        self.add_entry(DENIED_LIST, text.len() as u64, now_ms, futures::stream::iter([Ok(text)])).await
+    }
+
+    async fn add_entry(
+        &mut self,
+        name: &str,
+        size: u64,
+        modified_ms: u64,
+        mut data: impl Stream<Item = Result<Bytes, DomainError>> + Unpin,
+    ) -> Result<(), Ended> {
+        send(self.to, self.zip.begin(name, size, modified_ms)).await?;
         let mut crc = Digest::new(CrcAlgorithm::Crc32IsoHdlc);
-        let mut data = open.read(0..u64::MAX);
         while let Some(piece) = data.next().await {
             let piece = piece?;
             crc.update(&piece);

@@ -43,7 +43,7 @@ impl Console {
             let (parts, _) = request.into_parts();
             return Ok(answer(StatusCode::OK, &self.describe(user.as_ref(), &parts, info)));
         }
-        let user = user.ok_or_else(|| Denied::new(StatusCode::UNAUTHORIZED, "sign in first"))?;
+        let user = user.ok_or_else(|| Denied::new(StatusCode::UNAUTHORIZED, "you are not signed in"))?;
         if let Some(name) = path.strip_prefix("/api/") {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
             let holder = match user {

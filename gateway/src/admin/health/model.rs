@@ -140,7 +140,8 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
 }
 
 fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> String {
-    let Some(Redundancy { zones, zones_up, zone_failures_tolerated, .. }) = redundancy else {
+    let Some(Redundancy { replication_factor, zones, zones_up, zone_failures_tolerated, .. }) = redundancy
+    else {
         // A gateway learns the layout from the nodes, so without a connection it cannot tell whether there is one.
         let text = if facts.nodes.values().any(|node| node.connected) {
             "No layout has been applied yet, so the cluster cannot store data."
@@ -167,6 +168,9 @@ fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> Stri
         _ if facts.lost_blocks() > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
         _ if tally.with_write_quorum < all => {
             "All data can be read, but uploads fail: too few nodes take writes.".to_owned()
+        }
+        0 if replication_factor == 1 => {
+            "All data is available, but it has only one copy: a disk failure would lose data.".to_owned()
         }
         0 => "All data is available; a zone failure now could interrupt service.".to_owned(),
         1 => "All data is available, and any one zone can fail.".to_owned(),

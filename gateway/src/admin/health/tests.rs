@@ -239,6 +239,13 @@ fn likely_mistakes_in_a_layout_are_warnings() {
 }
 
 #[test]
+fn the_summary_says_that_a_single_copy_can_be_lost() {
+    let health = assess(&cluster(&[0], 1));
+    assert_eq!(health.status, HealthStatus::Healthy);
+    assert!(health.summary.contains("only one copy"), "{}", health.summary);
+}
+
+#[test]
 fn without_a_layout_there_are_no_figures() {
     let mut facts = cluster(&[], 3);
     assert!(assess(&facts).summary.contains("cannot reach any storage node"));
