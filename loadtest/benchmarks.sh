@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about 20 minutes. Needs root and an idle machine.
+# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about half an hour. Needs root and an idle machine.
 #
 #     loadtest/benchmarks.sh [SECTION...]
 #
