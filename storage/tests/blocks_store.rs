@@ -323,7 +323,7 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let newer = ours.replace("\"format\": 1", "\"format\": 2").replace("\"crc\": ", "\"crc\": 1");
     marker.write_at(newer.as_bytes(), 0).unwrap();
     assert!(refused(&disk, IDENTITY).contains("format 2, but this release supports formats up to 1"));
-    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or mended if known.
+    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or its marker is rewritten if the disk is known.
     let flipped = format!("{} ", ours.replace("\"format\": 1", "\"format\": 3"));
     marker.write_at(flipped.as_bytes(), 0).unwrap();
     let id = store.stats().await.unwrap()[0].id;
