@@ -69,6 +69,7 @@ capabilities! {
         "new actions, condition keys and principals in bucket policies";
     OriginOptions since Release(0, 3), AllMembers,
         "origins with a session token, virtual-host style or CA certificates";
+    Roster since Release(0, 3), AllMembers, "membership by machine key (`hayloft init --existing`)";
 }
 
 /// One use of a capability.

@@ -1,8 +1,8 @@
-//! File helpers: range reads and permissions.
+//! File helpers: range reads, atomic replacement and permissions.
 
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 /// Up to `len` bytes from `offset` on; fewer only at the end of the file. They are read into memory that was not cleared first:
@@ -20,6 +20,23 @@ pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     // The allocator may have returned more capacity than requested.
     bytes.truncate(len);
     Ok(bytes)
+}
+
+/// Writes a file with mode 0600, whole or not at all even if the power fails. An existing file is replaced.
+pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    let draft = path.with_added_extension("new");
+    // A draft that a crash left behind may have another mode.
+    if let Err(error) = std::fs::remove_file(&draft)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    std::fs::rename(&draft, path)?;
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::options().read(true).open(directory)?.sync_all()
 }
 
 /// From now on this process makes files that only its user and nobody else can open. First thing in a program: the metadata

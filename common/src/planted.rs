@@ -32,6 +32,12 @@ pub enum PlantedBug {
     /// A gateway fails a plain write whose outcome is unknown instead of repeating it. This only costs availability, and lets
     /// a checker assume that every write happens at most once.
     NeverRepeat,
+    /// A registrar confirms a second machine for an invitation that was used.
+    InvitationTwice,
+    /// A member does not save its roster, and returns to an older one when it restarts.
+    RosterGoesBack,
+    /// A member keeps its open connections with a machine that was removed.
+    RemovalKeepsConnections,
 }
 
 /// A set of planted bugs. The default is empty.

@@ -7,6 +7,8 @@ use hayloft_common::config::GatewayConfig;
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
 use hayloft_proto::identity::Identity;
+use hayloft_proto::roster_file::SavedRoster;
+use hayloft_proto::trust::cluster_of;
 use std::path::{Path, PathBuf};
 
 /// The name of this daemon as a program of its own.
@@ -56,6 +58,8 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
         }
         None => {}
     }
+    let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();
+    cluster_of(config.rpc_secret(), saved.as_ref())?;
     Ok(())
 }
 

@@ -37,12 +37,14 @@ use hayloft_common::telemetry::metric::{
 };
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
-use hayloft_proto::hello::{Member, Role, RpcSecret};
+use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
+use hayloft_proto::roster_file::{RosterFile, RosterStore, SavedRoster};
 use hayloft_proto::secure::Secure;
 use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,7 +61,7 @@ const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
-    pub secret: RpcSecret,
+    pub trust: Arc<Trust>,
     /// The gateway's own zone: replicas there are preferred.
     pub zone: Option<String>,
     pub mode: ConsistencyMode,
@@ -81,8 +83,8 @@ const LAYOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts what lies below the ports: transport, gossip, domain.
 pub fn start(parts: Parts) -> Core {
-    let Parts { env, secure, secret, zone, mode, storage_peers, domain, rpc } = parts;
-    let member = Member::new(secret, Role::Gateway);
+    let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
+    let member = Member::with_trust(trust, Role::Gateway);
     let pool = Arc::new(Pool::new(env.clone(), secure, member, rpc));
     let parameters = Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum };
     let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
@@ -205,7 +207,7 @@ pub async fn run(
     let core = start(Parts {
         env: env.clone(),
         secure: Arc::new(TlsSecure::new(&identity)?),
-        secret: config.rpc_secret().clone(),
+        trust: trust(config, &identity, &env)?,
         zone: config.zone.clone(),
         mode: config.consistency_mode,
         storage_peers: config.storage_peers.clone(),
@@ -290,6 +292,15 @@ pub async fn run(
     ports.running.close();
     ports.running.wait().await;
     Ok(())
+}
+
+fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Result<Arc<Trust>> {
+    let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();
+    let store =
+        config.roster_file.clone().map(|path| RosterFile::new(env.clone(), path) as Arc<dyn RosterStore>);
+    let trust = Trust::new(identity.signing_key(), config.rpc_secret().cloned(), saved, store)?;
+    trust.check_own_key()?;
+    Ok(trust)
 }
 
 /// Tells this gateway from others, and stays when it is restarted.

@@ -57,6 +57,16 @@ impl Line {
         !self.state.closed.load(Ordering::Acquire)
     }
 
+    pub(crate) fn protocol(&self) -> u16 {
+        self.agreed.protocol
+    }
+
+    /// Closes the connection now, and fails the calls that run.
+    pub(crate) fn cut(&self) {
+        // It may have closed already.
+        let _ = self.commands.send(Command::Cut);
+    }
+
     /// Sends a call and waits for its answer; the deadline is the caller's to keep. `measured`: its
     /// duration counts as the peer's latency.
     pub(crate) async fn call(
@@ -218,8 +228,10 @@ impl Caller {
     fn poll_inbox(&mut self, cx: &mut Context<'_>) -> Result<bool, LinkError> {
         let mut moved = false;
         while let Poll::Ready(command) = self.inbox.poll_recv(cx) {
-            // Nobody can call any more, and nobody reads an answer.
-            let Some(command) = command else { return Err(LinkError::Done) };
+            // `None`: nobody can call any more, and nobody reads an answer.
+            let Some(command) = command.filter(|command| !matches!(command, Command::Cut)) else {
+                return Err(LinkError::Done);
+            };
             self.on_command(command);
             moved = true;
         }
@@ -248,7 +260,7 @@ impl Caller {
             Command::Consumed { stream, bytes } => self.link.conn.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => self.cancel(stream),
             Command::Stop => self.stopping = true,
-            // Only the answering end gets these.
+            // Only the answering end gets the first, and `poll_inbox` handles the second.
             Command::Respond { .. } | Command::Cut => {}
         }
     }

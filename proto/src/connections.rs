@@ -2,6 +2,7 @@
 
 use crate::body::Command;
 use crate::error::RpcError;
+use crate::gate::{Gate, Permit};
 use crate::greetings::Greetings;
 use crate::handler::Handler;
 use crate::hello::Member;
@@ -12,36 +13,8 @@ use hayloft_common::id::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{mpsc, watch};
-
-/// Counts what runs; a permit travels with the work.
-#[derive(Debug)]
-pub(crate) struct Gate {
-    running: AtomicUsize,
-    limit: usize,
-}
-
-impl Gate {
-    pub(crate) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { running: AtomicUsize::new(0), limit })
-    }
-
-    pub(crate) fn enter(self: &Arc<Self>) -> Option<Permit> {
-        let take = |n| (n < self.limit).then_some(n + 1);
-        self.running.fetch_update(Ordering::AcqRel, Ordering::Acquire, take).ok()?;
-        Some(Permit(self.clone()))
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct Permit(Arc<Gate>);
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        self.0.running.fetch_sub(1, Ordering::AcqRel);
-    }
-}
 
 /// Lets a call run; held until its answer is sent.
 #[derive(Debug)]

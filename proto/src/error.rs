@@ -114,12 +114,18 @@ pub enum Refusal {
     ShuttingDown,
     #[error("too many connections")]
     TooManyConnections,
+    #[error(
+        "not a member of the cluster: its key is not in the roster; add the machine with `hayloft invite`"
+    )]
+    NotInRoster,
+    #[error("the machine was removed from the cluster")]
+    Removed,
     #[error("reason {0}, unknown to this release")]
     Unknown(u8),
 }
 
 impl Refusal {
-    const KNOWN: [(Self, u8); 7] = [
+    const KNOWN: [(Self, u8); 9] = [
         (Self::WrongMagic, 1),
         (Self::WrongProtocol, 2),
         (Self::WrongCluster, 3),
@@ -127,6 +133,8 @@ impl Refusal {
         (Self::Malformed, 5),
         (Self::ShuttingDown, 6),
         (Self::TooManyConnections, 7),
+        (Self::NotInRoster, 8),
+        (Self::Removed, 9),
     ];
 
     /// The number on the wire; 0 is never a refusal.

@@ -30,9 +30,20 @@ pub enum GreetError {
     Timeout(Duration),
     #[error("no address is known for this node")]
     NoAddress,
+    #[error("it is connected to no bridge that this member reaches")]
+    NoBridge,
+    #[error("bridge {} failed: {reason}", bridge.short())]
+    Bridge { bridge: NodeId, reason: RpcError },
+    #[error("{direct}; through a bridge: {bridged}")]
+    NoRoute { direct: Box<Self>, bridged: Box<Self> },
 }
 
 impl GreetError {
+    /// Whether the right peer was reached, so that another route would not help.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::PeerRefused { .. } | Self::WeRefused { .. })
+    }
+
     /// As the outcome of a call that waited for the connection.
     pub(crate) fn to_rpc(&self) -> RpcError {
         match self {
@@ -117,7 +128,10 @@ async fn greet(
     stream.write_all(&ours.encode()).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
     let judged = match read_greeting(&mut stream).await.map_err(broken)? {
-        Ok(theirs) => theirs.judge(member, &session, kind),
+        Ok(theirs) => {
+            member.trust.learn_credential(&theirs.credential);
+            theirs.judge(member, &session, kind)
+        }
         Err(refusal) => Err(refusal),
     };
     let judged = judged.and_then(|agreed| admit().map(|()| agreed));

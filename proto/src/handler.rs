@@ -1,9 +1,11 @@
 //! Calls as they reach what answers them.
 
 use crate::body::Body;
+use crate::bridge::Bridge;
 use crate::error::RpcError;
 use crate::frame::TraceContext;
 use crate::hello::Role;
+use crate::join::Registrar;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
@@ -48,4 +50,14 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Called when the connection of that number has ended, for whatever reason.
     fn disconnected(&self, _number: u64) {}
+
+    /// What takes the connections that present a ticket.
+    fn bridge(&self) -> Option<&Bridge> {
+        None
+    }
+
+    /// What admits the machines that present a token.
+    fn registrar(&self) -> Option<&dyn Registrar> {
+        None
+    }
 }

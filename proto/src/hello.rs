@@ -1,20 +1,25 @@
 //! The greeting after TLS: both sides say at once which protocol they speak, which cluster they belong to
-//! and prove that they know its secret; then each tells the other its verdict. Bytes in, bytes out, no I/O.
+//! and prove their membership, by its secret or by its roster; then each tells the other its verdict. Bytes in, bytes out, no I/O.
 //!
 //! ```text
 //! greeting: magic 8 | length u16 | min u16 | max u16 | cluster 16 | role u8 | kind u8
-//!           | max head u32 | stream window u32 | max streams u32 | max data frame u32 | proof 32 | ignored…
+//!           | max head u32 | stream window u32 | max streams u32 | max data frame u32 | proof 32
+//!           [ | length u16 | credential ] | ignored…
 //! verdict:  "HV" | code u8 (0 = welcome, else a Refusal) | 0
 //! ```
 //!
 //! The proof is a keyed hash over the TLS session's binding, the side and both node ids: it can be neither
-//! replayed in another session nor reflected. Protocol N talks to N−1: the highest version both know is
+//! replayed in another session nor reflected. It is zero without a secret. The credential is the part of the roster that
+//! admits the sender, for a peer that has not heard of it yet. Protocol N talks to N−1: the highest version both know is
 //! taken. Fields may be appended; what is longer than known is ignored.
 
 use crate::error::Refusal;
 use crate::limits::{Limits, MAX_DATA_FRAME, MAX_GREETING, MAX_HEAD};
+use crate::roster::MemberRole;
+use crate::trust::Trust;
 pub use hayloft_common::config::RpcSecret;
 use hayloft_common::id::{ClusterId, NodeId};
+use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"HAYLOFT\n";
 /// Bytes before the fields: magic and length.
@@ -63,7 +68,7 @@ impl Params {
 /// How a node introduces itself.
 #[derive(Debug, Clone)]
 pub struct Member {
-    pub secret: RpcSecret,
+    pub trust: Arc<Trust>,
     pub cluster: ClusterId,
     pub role: Role,
     /// Oldest and newest protocol version spoken.
@@ -73,8 +78,11 @@ pub struct Member {
 impl Member {
     /// A node of the secret's cluster, speaking what this release speaks.
     pub fn new(secret: RpcSecret, role: Role) -> Self {
-        let cluster = secret.cluster_id();
-        Self { secret, cluster, role, protocol: (crate::PROTOCOL_MIN, crate::PROTOCOL_MAX) }
+        Self::with_trust(Trust::of_secret(secret), role)
+    }
+
+    pub fn with_trust(trust: Arc<Trust>, role: Role) -> Self {
+        Self { cluster: trust.cluster(), trust, role, protocol: (crate::PROTOCOL_MIN, crate::PROTOCOL_MAX) }
     }
 }
 
@@ -124,6 +132,8 @@ pub struct Greeting {
     pub kind: Kind,
     pub params: Params,
     pub proof: [u8; 32],
+    /// Empty without a roster.
+    pub credential: Vec<u8>,
 }
 
 impl Greeting {
@@ -136,14 +146,20 @@ impl Greeting {
             role: member.role,
             kind,
             params,
-            proof: proof(member.secret.own(), session, session.side),
+            proof: member.trust.secret().map_or([0; 32], |secret| proof(secret.own(), session, session.side)),
+            credential: member
+                .trust
+                .roster()
+                .map(|roster| roster.credential(session.local))
+                .unwrap_or_default(),
         }
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(PREFIX + FIELDS);
+        let length = FIELDS + if self.credential.is_empty() { 0 } else { 2 + self.credential.len() };
+        let mut out = Vec::with_capacity(PREFIX + length);
         out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&(FIELDS as u16).to_be_bytes());
+        out.extend_from_slice(&(length as u16).to_be_bytes());
         out.extend_from_slice(&self.min.to_be_bytes());
         out.extend_from_slice(&self.max.to_be_bytes());
         out.extend_from_slice(&self.cluster.0);
@@ -164,6 +180,10 @@ impl Greeting {
             out.extend_from_slice(&number.to_be_bytes());
         }
         out.extend_from_slice(&self.proof);
+        if !self.credential.is_empty() {
+            out.extend_from_slice(&(self.credential.len() as u16).to_be_bytes());
+            out.extend_from_slice(&self.credential);
+        }
         out
     }
 
@@ -211,7 +231,18 @@ impl Greeting {
         if !sane || min > max {
             return Err(Refusal::Malformed);
         }
-        Ok(Self { min, max, cluster, role, kind, params, proof: fields.take()? })
+        let proof = fields.take()?;
+        let credential = fields.u16().ok().and_then(|length| fields.0.get(..usize::from(length)));
+        Ok(Self {
+            min,
+            max,
+            cluster,
+            role,
+            kind,
+            params,
+            proof,
+            credential: credential.unwrap_or_default().to_vec(),
+        })
     }
 
     /// Whether this greeting of the peer is acceptable. `kind` is what the dialling side wants.
@@ -225,14 +256,21 @@ impl Greeting {
             let expected = proof(secret, session, session.side.other());
             blake3::Hash::from_bytes(expected) == blake3::Hash::from_bytes(self.proof)
         };
-        if !member.secret.accepted().any(is_proof_of) {
-            return Err(Refusal::WrongSecret);
-        }
+        let role = match member.trust.role_of(session.peer) {
+            Ok(Some(MemberRole::Gateway)) => Role::Gateway,
+            Ok(Some(MemberRole::Storage | MemberRole::Bridge)) => Role::Storage,
+            Ok(None) if member.trust.secret().is_some_and(|secret| secret.accepted().any(is_proof_of)) => {
+                self.role
+            }
+            Ok(None) => return Err(Refusal::WrongSecret),
+            Err(_) if self.cluster != member.cluster => return Err(Refusal::WrongCluster),
+            Err(refusal) => return Err(refusal),
+        };
         if self.cluster != member.cluster {
             return Err(Refusal::WrongCluster);
         }
         let kind = if session.side == Side::Dialled { kind } else { self.kind };
-        Ok(Agreed { protocol, role: self.role, kind, params: self.params })
+        Ok(Agreed { protocol, role, kind, params: self.params })
     }
 }
 

@@ -1,13 +1,13 @@
 //! A node's Ed25519 key: made, kept in a file that only its owner may read, and shown as a self-signed
 //! certificate. The node id is the raw public key, so nobody can claim another's id.
-//!
-//! Besides the seams this is the one file of the crate that touches the file system.
 
+use crate::roster::SigningKey;
+use hayloft_common::file::replace_private;
 use hayloft_common::id::NodeId;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// Why there is no usable node key.
@@ -31,6 +31,7 @@ pub enum IdentityError {
 pub struct Identity {
     id: NodeId,
     key: rcgen::KeyPair,
+    signing_key: SigningKey,
     certificate: CertificateDer<'static>,
 }
 
@@ -49,7 +50,8 @@ impl Identity {
         let id = NodeId::try_from(key.public_key_raw()).map_err(|_| IdentityError::NotEd25519)?;
         let params = rcgen::CertificateParams::new(vec![TLS_NAME.to_owned()])?;
         let certificate = params.self_signed(&key)?.der().clone();
-        Ok(Self { id, key, certificate })
+        let signing_key = SigningKey::from_pkcs8(key.serialized_der()).ok_or(IdentityError::NotEd25519)?;
+        Ok(Self { id, key, signing_key, certificate })
     }
 
     /// The secret key in PKCS#8 PEM form.
@@ -70,22 +72,8 @@ impl Identity {
     /// Writes the key file (mode 0600), whole or not at all also if the power goes; an existing file is
     /// replaced. Blocks on file I/O.
     pub fn save(&self, path: &Path) -> Result<(), IdentityError> {
-        let write = || -> io::Result<()> {
-            let draft = path.with_extension("new");
-            // A draft left by a crash may have another mode: start afresh.
-            if let Err(e) = fs::remove_file(&draft)
-                && e.kind() != io::ErrorKind::NotFound
-            {
-                return Err(e);
-            }
-            let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-            file.write_all(self.to_pem().as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&draft, path)?;
-            let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-            fs::OpenOptions::new().read(true).open(folder)?.sync_all()
-        };
-        write().map_err(|source| IdentityError::File { path: path.to_owned(), source })
+        replace_private(path, self.to_pem().as_bytes())
+            .map_err(|source| IdentityError::File { path: path.to_owned(), source })
     }
 
     /// Reads the key file, or makes a key and writes it if there is no file. Blocks on file I/O.
@@ -103,6 +91,11 @@ impl Identity {
     /// The public key.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The same key, for the roster.
+    pub fn signing_key(&self) -> SigningKey {
+        self.signing_key.clone()
     }
 
     pub(crate) fn certificate(&self) -> CertificateDer<'static> {

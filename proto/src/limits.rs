@@ -14,8 +14,8 @@ pub const MAX_DATA_FRAME: u32 = 256 << 10;
 pub const LOCAL_DATA_FRAME: u32 = 2 << 20;
 /// What a frame may hold besides a head or data: its header, method, deadline, trace context, length.
 pub const FRAME_OVERHEAD: u32 = 64;
-/// Largest greeting, in bytes: one release may append fields to it.
-pub const MAX_GREETING: usize = 1024;
+/// Largest greeting, in bytes, with a member's credential. Releases before 0.3 accept 1,024.
+pub const MAX_GREETING: usize = 4096;
 /// Longest text of an error that travels, in bytes.
 pub const MAX_ERROR_TEXT: usize = 1024;
 /// Frames up to this many bytes are copied out of the read buffer, so that keeping one does not keep the
@@ -55,6 +55,8 @@ pub struct Limits {
     pub max_calls: usize,
     /// Connections a server keeps open.
     pub max_connections: usize,
+    /// Connections that a node carries for others; 0 turns its bridge off. Each holds up to 256 KiB.
+    pub max_bridged: usize,
     /// How often a quiet connection is probed, and the silence after which it is dead.
     pub ping_interval: Duration,
     pub dead_after: Duration,
@@ -84,6 +86,7 @@ impl Default for Limits {
             max_calls_per_peer: 2048,
             max_calls: 8192,
             max_connections: 4096,
+            max_bridged: 1024,
             ping_interval: Duration::from_secs(3),
             dead_after: Duration::from_secs(10),
             probe_after: Duration::from_millis(250),

@@ -141,7 +141,10 @@ impl Relay {
         if others.is_empty() || standings.iter().any(|preference| preference.down) {
             return None;
         }
-        let far = standings.iter().position(|s| s.elsewhere && (always || s.round_trip >= NEAR))?;
+        // A node that is reached through a bridge would pass the block on through it as well, over the bridge's uplink.
+        let far = standings.iter().zip(&direct).position(|(s, node)| {
+            s.elsewhere && (always || s.round_trip >= NEAR) && self.cluster.pool().bridge_to(*node).is_none()
+        })?;
         Some(Plan { epoch: layout.epoch, passer: direct[far], direct, others })
     }
 

@@ -7,13 +7,16 @@ pub use crate::handler::{Connection, Handler, Incoming};
 
 use crate::answerer;
 use crate::body::Command;
-use crate::connections::{Gate, Shared};
+use crate::connections::Shared;
 use crate::error::Refusal;
+use crate::gate::Gate;
 use crate::greet;
 use crate::hello::{Kind, Member};
+use crate::join::{self, JOIN_TIMEOUT};
 use crate::limits::Limits;
+use crate::preamble::{self, Purpose};
 use crate::secure::{Secure, Way};
-use hayloft_common::env::{Accepted, Env, Listener, TaskHandle};
+use hayloft_common::env::{Accepted, BoxStream, Env, Listener, TaskHandle};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,12 +80,18 @@ async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, way: Way)
 }
 
 /// Takes the connection off the list also when its task is dropped.
-struct Listed(Arc<Shared>, u64);
+struct Listed {
+    shared: Arc<Shared>,
+    number: u64,
+    /// Cuts the connection when its peer is removed from the roster.
+    revocation: TaskHandle,
+}
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        self.0.handler.disconnected(self.1);
-        self.0.delist(self.1);
+        self.revocation.abort();
+        self.shared.handler.disconnected(self.number);
+        self.shared.delist(self.number);
     }
 }
 
@@ -96,6 +105,21 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     };
     let Some(greeting) = shared.greetings.begin(&from) else {
         return failed(&"too many concurrent handshakes");
+    };
+    let stream = match tokio::time::timeout(shared.limits.hello_timeout, preamble::read(stream)).await {
+        Ok(Ok((Purpose::Calls, stream))) => stream,
+        Ok(Ok((Purpose::Bridge(ticket), stream))) => {
+            let accepted = Accepted { stream, from: from.clone(), is_bulk };
+            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted)) {
+                failed(&"its bridge ticket is unknown or has expired");
+            }
+            return;
+        }
+        Ok(Ok((Purpose::Join, stream))) => {
+            return answer_applicant(&shared, stream, &from).await.unwrap_or_else(|reason| failed(&reason));
+        }
+        Ok(Err(error)) => return failed(&format_args!("it ended before the handshake: {error}")),
+        Err(_) => return failed(&"it sent no handshake in time"),
     };
     let mut permit = None;
     let mut admit = || {
@@ -119,7 +143,13 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     tracing::debug!(%peer, from, kind = ?greeted.agreed.kind, "peer connected");
     let (commands, inbox) = mpsc::unbounded_channel();
     shared.enlist(number, commands.clone());
-    let _listed = Listed(shared.clone(), number);
+    let (trust, cut) = (shared.member.trust.clone(), commands.clone());
+    let revocation = shared.env.spawn("rpc revocation", async move {
+        trust.revoked(peer).await;
+        // The connection may be closing already.
+        let _ = cut.send(Command::Cut);
+    });
+    let _listed = Listed { shared: shared.clone(), number, revocation };
     let (peer_role, protocol) = (greeted.agreed.role, greeted.agreed.protocol);
     shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
     let gates = shared.gates(peer);
@@ -132,7 +162,26 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     drop(permit);
 }
 
+/// The error is for the log.
+async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
+    let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
+    let answer = async {
+        let secured = shared.secure.server(stream, Way::Network).await.map_err(|error| error.to_string())?;
+        let answered = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
+        answered.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
+    };
+    let result =
+        tokio::time::timeout(JOIN_TIMEOUT, answer).await.unwrap_or_else(|_| Err("it timed out".into()));
+    result.map_err(|reason| format!("a request to join failed: {reason}"))
+}
+
 impl Server {
+    /// Also serves the connections of another listener.
+    pub fn add_listener(&mut self, listener: Box<dyn Listener>) {
+        let accept = accept_loop(self.shared.clone(), listener, Way::Network);
+        self.accept.push(self.shared.env.spawn("rpc accept", accept));
+    }
+
     /// The address listened on, with the real port.
     pub fn local_addr(&self) -> &str {
         &self.addr

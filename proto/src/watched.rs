@@ -22,6 +22,11 @@ impl<T: Clone> Watched<T> {
         self.value.lock().clone()
     }
 
+    /// Looks at the value without copying it.
+    pub(crate) fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
+        look(&self.value.lock())
+    }
+
     /// Puts `value` in place.
     pub(crate) fn set(&self, value: T) {
         *self.value.lock() = value;

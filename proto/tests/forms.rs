@@ -1,7 +1,9 @@
 //! Every message and reply keeps its form on the wire: bytes that earlier releases sent are read, and would be sent again.
 
 use hayloft_common::sample::Golden;
-use hayloft_proto::message::{Message, block, cas, decode, encode, k2v, membership, operate, sync, table};
+use hayloft_proto::message::{
+    Message, block, bridge, cas, decode, encode, k2v, membership, operate, sync, table,
+};
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
     golden.check::<M, _>(M::NAME, |message| encode(message).to_vec(), |bytes| decode(M::NAME, bytes));
@@ -29,6 +31,8 @@ fn messages_and_replies_keep_their_form() {
         block::PassBlock,
         block::PutWhole,
         block::GetSlice,
+        bridge::AwaitCallers,
+        bridge::OpenBridge,
         cas::PrepareRow,
         cas::AcceptRow,
         cas::ReleasePromises,
@@ -50,6 +54,7 @@ fn messages_and_replies_keep_their_form() {
         membership::ReadReport,
         membership::AnnounceGateway,
         membership::ListGateways,
+        membership::SyncRoster,
         operate::ListWorkers,
         operate::ReadVariables,
         operate::SetVariable,

@@ -42,21 +42,23 @@ use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::env::{Env, advise_on_tcp};
 use hayloft_common::file::remove_world_access;
-use hayloft_common::id::NodeId;
+use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::service;
 use hayloft_proto::client::Pool;
 use hayloft_proto::cluster::Cluster;
-use hayloft_proto::hello::{Member, Role, RpcSecret};
+use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::identity::Identity;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::PeerInfo;
+use hayloft_proto::roster_file::{RosterFile, SavedRoster};
 use hayloft_proto::secure::tls::TlsSecure;
 use hayloft_proto::secure::{Secure, local_socket_name};
 use hayloft_proto::server::{self, Server};
+use hayloft_proto::trust::{Trust, cluster_of};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +73,7 @@ const STOP_GRACE: Duration = Duration::from_secs(5);
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
-    pub secret: RpcSecret,
+    pub trust: Arc<Trust>,
     pub engine: Arc<dyn Engine>,
     pub disks: Vec<DiskConfig>,
     /// Where the metadata lies, to watch its free space. None: not watched.
@@ -127,9 +129,10 @@ impl Running {
 /// Starts a node. Must be called on a tokio runtime; may block for as long as it takes to open the disks.
 pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let (env, engine) = (parts.env.clone(), parts.engine.clone());
-    let (secure, secret) = (parts.secure.clone(), parts.secret.clone());
+    let (secure, trust) = (parts.secure.clone(), parts.trust.clone());
     let id = secure.local_id();
-    let cluster_id = secret.cluster_id();
+    let cluster_id = trust.cluster();
+    trust.plant_bugs(parts.planted);
     meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
     if parts.planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(&*engine)?;
@@ -166,7 +169,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
 
     let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
 
-    let member = Member::new(secret.clone(), Role::Storage);
+    let member = Member::with_trust(trust.clone(), Role::Storage);
     let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), parts.rpc.clone()));
     let mode = ConsistencyMode::Consistent;
     let cluster = Cluster::new(env.clone(), pool.clone(), None, mode, layout, layout_store.clone());
@@ -184,7 +187,12 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
     let me = PeerInfo {
         id,
-        addresses: vec![address],
+        // Peers would dial their own machine. Only a cluster with a secret may have members that know no other way.
+        addresses: if trust.secret().is_none() && preflight::is_wildcard(&address) {
+            Vec::new()
+        } else {
+            vec![address]
+        },
         hostname: parts.hostname,
         program: env!("CARGO_PKG_VERSION").into(),
         incarnation,
@@ -211,7 +219,8 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
-    let server = server::serve(env.clone(), listener, local, secure.clone(), member, service, parts.rpc);
+    let mut server = server::serve(env.clone(), listener, local, secure.clone(), member, service, parts.rpc);
+    server.add_listener(pool.listen_at_bridges());
     if let Some(addr) = parts.rpc_public_addr {
         // Before gossip starts, so that the cluster does not learn of a node that is refused.
         probe_public_addr(&env, pool, addr, meta::format::is_unused(&*node.rows.engine)?).await?;
@@ -278,14 +287,15 @@ pub fn identity(config: &StorageConfig) -> anyhow::Result<Identity> {
     Ok(Identity::load_or_create(&dir.join(IDENTITY_FILE))?)
 }
 
+fn cluster_id(config: &StorageConfig) -> anyhow::Result<ClusterId> {
+    Ok(cluster_of(config.rpc_secret(), SavedRoster::load(&config.roster_path())?.as_ref())?)
+}
+
 /// Finds the problems of a configuration without starting or writing anything.
 pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> {
     let key_file = config.metadata_dir.join(IDENTITY_FILE);
     let key = if key_file.exists() { Identity::load(&key_file)? } else { Identity::generate()? };
-    Ok(preflight::all(
-        config,
-        &blocks::Identity { cluster: config.rpc_secret().cluster_id(), node: key.id() },
-    ))
+    Ok(preflight::all(config, &blocks::Identity { cluster: cluster_id(config)?, node: key.id() }))
 }
 
 /// Refuses to start a new node with `problem`. A node that has a layout only logs it: its cluster may depend on it, and may
@@ -397,7 +407,7 @@ pub async fn go_on_alone(config: &StorageConfig, env: &Env) -> anyhow::Result<(u
 
 /// Opens the metadata of a node that must not run meanwhile.
 fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
-    let claim = meta::Identity { cluster: config.rpc_secret().cluster_id(), node: identity(config)?.id() };
+    let claim = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
     let engine = open_engine(config, &claim).context("cannot open the metadata; is the node stopped?")?;
     Ok((Arc::new(engine), claim))
 }
@@ -420,8 +430,11 @@ pub async fn run(
     let config = &*config;
     advise_on_tcp(&*env.net);
     let key = identity(config)?;
-    let secret = config.rpc_secret().clone();
-    let claim = meta::Identity { cluster: secret.cluster_id(), node: key.id() };
+    let (saved, store) =
+        (SavedRoster::load(&config.roster_path())?, RosterFile::new(env.clone(), config.roster_path()));
+    let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
+    trust.check_own_key()?;
+    let claim = meta::Identity { cluster: trust.cluster(), node: key.id() };
     let engine = open_engine(config, &claim)?;
     let is_new = meta::format::is_unused(&engine)?;
     preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
@@ -433,20 +446,28 @@ pub async fn run(
     )?;
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
-        secret,
+        trust,
         engine: Arc::new(engine),
         disks,
         metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
         blocks: block_config(config),
         commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },
-        rpc: Limits::default(),
+        rpc: if config.rpc_bridge {
+            Limits::default()
+        } else {
+            Limits { max_bridged: 0, ..Limits::default() }
+        },
         rpc_bind_addr: config.rpc_bind_addr.clone(),
         rpc_public_addr: config.rpc_public_addr.clone(),
         rpc_local_socket: config.rpc_local_socket,
         bootstrap: config.bootstrap_peers.clone(),
         hostname: hostname(),
         settings: config.workers.clone(),
-        snapshots: Some(Snapshots::new(config.snapshots_dir(), config.metadata_dir.join(IDENTITY_FILE))),
+        snapshots: Some(Snapshots::new(
+            config.snapshots_dir(),
+            config.metadata_dir.join(IDENTITY_FILE),
+            config.roster_path(),
+        )),
         planted: PlantedBugs::default(),
         env: env.clone(),
     };

@@ -99,7 +99,16 @@ impl Host {
     }
 }
 
+/// Whether an address stands for every interface of a machine.
+pub fn is_wildcard(addr: &str) -> bool {
+    Host::of(addr) == Host::Wildcard
+}
+
 fn announced_address(config: &StorageConfig) -> Option<Problem> {
+    if config.rpc_secret().is_none() && config.rpc_public_addr.is_none() {
+        // With a roster, that is how a node says that it is reached through bridges.
+        return None;
+    }
     let addr = config.rpc_public_addr.as_ref().unwrap_or(&config.rpc_bind_addr).clone();
     let peer =
         |kinds: &[Host]| config.bootstrap_peers.iter().find(|peer| kinds.contains(&Host::of(&peer.addr)));

@@ -1,6 +1,6 @@
 //! Copies of the metadata to go back to when all else is lost: `hayloft meta snapshot`, and timed.
 //!
-//! A snapshot is a directory with a database of its own (`db`, to be put in the place of the node's) and the node's key.
+//! A snapshot is a directory with a database of its own (`db`, to be put in the place of the node's), with the node's key and roster.
 //! It is one state of the engine, taken while the node works; it gets its name only when it is complete and synced. The
 //! engine offers no way to share files between two databases, so each snapshot is a whole copy; the last two are kept.
 //!
@@ -49,15 +49,16 @@ pub enum SnapshotError {
 /// Where snapshots go.
 pub struct Snapshots {
     dir: PathBuf,
-    /// The node's key, copied along.
+    /// The node's key and roster, copied along.
     key: PathBuf,
+    roster: PathBuf,
     turn: tokio::sync::Mutex<()>,
 }
 
 impl Snapshots {
-    /// Snapshots in `dir` (made when the first is taken), with a copy of the node's key file.
-    pub fn new(dir: PathBuf, key: PathBuf) -> Arc<Self> {
-        Arc::new(Self { dir, key, turn: tokio::sync::Mutex::new(()) })
+    /// Snapshots in `dir` (made when the first is taken), with a copy of the node's key and roster.
+    pub fn new(dir: PathBuf, key: PathBuf, roster: PathBuf) -> Arc<Self> {
+        Arc::new(Self { dir, key, roster, turn: tokio::sync::Mutex::new(()) })
     }
 
     /// Takes one now. Its name is the wall clock's date in milliseconds, or later than the last one's if the clock is behind.
@@ -93,11 +94,13 @@ impl Snapshots {
         mark.put(Space::Node, DOUBT_KEY, name.to_owned());
         copy.commit(mark, true)?;
         drop(copy);
-        let key = unfinished.join("node_key.pem");
-        if self.key.exists() {
-            std::fs::copy(&self.key, &key)
-                .and_then(|_| sync(&key))
-                .map_err(io("cannot copy the node's key to", &key))?;
+        for (original, name) in [(&self.key, "node_key.pem"), (&self.roster, "roster")] {
+            let copy = unfinished.join(name);
+            if original.exists() {
+                std::fs::copy(original, &copy)
+                    .and_then(|_| sync(&copy))
+                    .map_err(io("cannot write", &copy))?;
+            }
         }
         if let Err(error) = sync(&unfinished) {
             return Err(io("cannot sync", &unfinished)(error));
@@ -243,7 +246,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine: Arc<dyn Engine> =
             Arc::new(FjallEngine::open_unclaimed(&fjall::Config::new(dir.path().join("db"))).unwrap());
-        let snapshots = Snapshots::new(dir.path().join("snapshots"), dir.path().join("none"));
+        let snapshots =
+            Snapshots::new(dir.path().join("snapshots"), dir.path().join("none"), dir.path().join("roster"));
         let ahead = Env::real_with_clock_offset(86_400_000);
         let taken = [ahead, Env::real(), Env::real()]
             .map(|env| block_on(snapshots.take(&env, &engine)).unwrap().path);
@@ -264,7 +268,12 @@ mod tests {
             engine.commit(batch, true).unwrap();
         };
         std::fs::write(dir.path().join("key.pem"), "the key").unwrap();
-        let snapshots = Snapshots::new(dir.path().join("snapshots"), dir.path().join("key.pem"));
+        std::fs::write(dir.path().join("members"), "the roster").unwrap();
+        let snapshots = Snapshots::new(
+            dir.path().join("snapshots"),
+            dir.path().join("key.pem"),
+            dir.path().join("members"),
+        );
         std::fs::create_dir_all(dir.path().join("snapshots/1.unfinished")).unwrap();
         let mut taken = Vec::new();
         for value in ["one", "two", "three"] {
@@ -279,6 +288,7 @@ mod tests {
         assert_eq!(snapshots.list().unwrap().len(), 2, "nothing unfinished is left");
         let last = Path::new(&taken[2].path);
         assert_eq!(std::fs::read_to_string(last.join("node_key.pem")).unwrap(), "the key");
+        assert_eq!(std::fs::read_to_string(last.join("roster")).unwrap(), "the roster");
         let copy = FjallEngine::open(&fjall::Config::new(last.join("db")), &identity).unwrap();
         assert_eq!(copy.get(Space::Node, b"key").unwrap().unwrap(), "three");
         assert_eq!(copy.get(Space::BlockIndex, b"block").unwrap().unwrap(), vec![7; 5000]);

@@ -89,13 +89,21 @@ impl Check<'_> {
         }
     }
 
-    /// Fetches the RPC secret, which must be there.
-    pub(super) fn rpc_secret(&mut self, inline: Option<&Secret>, file: Option<&Path>) -> Option<RpcSecret> {
+    /// Fetches the RPC secret, which must be there unless a roster file is configured.
+    pub(super) fn rpc_secret(
+        &mut self,
+        inline: Option<&Secret>,
+        file: Option<&Path>,
+        roster_file: Option<&Path>,
+    ) -> Option<RpcSecret> {
+        if let Some(path) = roster_file {
+            self.path("roster_file", path);
+        }
         let before = self.problems.len();
         let source = Source { key: "rpc_secret", env: "HAYLOFT_RPC_SECRET", inline, file };
         let Some(text) = self.secret("rpc_secret", &source) else {
-            if self.problems.len() == before {
-                let text = "no secret is set: set `rpc_secret_file`, `rpc_secret`, HAYLOFT_RPC_SECRET_FILE or HAYLOFT_RPC_SECRET (64 hexadecimal digits, the same on every node; `openssl rand -hex 32`)";
+            if self.problems.len() == before && roster_file.is_none() {
+                let text = "no secret is set, and no `roster_file`: run `hayloft init` or `hayloft join`, or set `rpc_secret_file`, `rpc_secret`, HAYLOFT_RPC_SECRET_FILE or HAYLOFT_RPC_SECRET (64 hexadecimal digits, the same on every node; `openssl rand -hex 32`)";
                 self.fail("rpc_secret", text.into());
             }
             return None;

@@ -34,6 +34,9 @@ pub struct GatewayConfig {
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
+    /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
+    #[serde(default)]
+    pub roster_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. None: a new one at each start.
     #[serde(default)]
     pub identity_file: Option<PathBuf>,
@@ -382,6 +385,7 @@ impl GatewayConfig {
             storage_peers,
             rpc_secret: None,
             rpc_secret_file: None,
+            roster_file: None,
             identity_file: None,
             block_size: default_block_size(),
             inline_max: default_inline_max(),
@@ -404,9 +408,9 @@ impl GatewayConfig {
         }
     }
 
-    /// The cluster's secret.
-    pub fn rpc_secret(&self) -> &RpcSecret {
-        self.resolved_rpc_secret.as_ref().expect("loading refuses a file without a secret")
+    /// The cluster's secret; `None` only with `roster_file`.
+    pub fn rpc_secret(&self) -> Option<&RpcSecret> {
+        self.resolved_rpc_secret.as_ref()
     }
 
     /// Proxies that are believed.
@@ -568,8 +572,15 @@ impl File for GatewayConfig {
         self.log.check(check);
         self.trace.check(check);
         self.console.complete(check);
-        self.resolved_rpc_secret =
-            check.rpc_secret(self.rpc_secret.as_ref(), self.rpc_secret_file.as_deref());
+        self.resolved_rpc_secret = check.rpc_secret(
+            self.rpc_secret.as_ref(),
+            self.rpc_secret_file.as_deref(),
+            self.roster_file.as_deref(),
+        );
+        if self.roster_file.is_some() && self.identity_file.is_none() {
+            check
+                .fail("roster_file", "the roster knows a gateway by its key: set `identity_file` too".into());
+        }
         let admin = &mut self.admin;
         let source = Source {
             key: "admin_token",

@@ -34,7 +34,7 @@ pub use gateway::{
 };
 pub use known::{Known, fields};
 pub use log::{LogConfig, LogFormat, TraceConfig};
-pub use peer::{Peer, PeerError};
+pub use peer::{Peer, PeerError, is_host_port};
 pub use problem::{ConfigError, Problem};
 pub use reload::Loaded;
 pub use rpc_secret::{RpcSecret, RpcSecretError};

@@ -28,7 +28,7 @@ pub enum PeerError {
 }
 
 /// Whether `addr` is a name or an address with a port.
-pub(super) fn is_host_port(addr: &str) -> bool {
+pub fn is_host_port(addr: &str) -> bool {
     let Some((host, port)) = addr.rsplit_once(':') else { return false };
     let bracketed = host.starts_with('[') && host.ends_with(']');
     let host_ok = if bracketed {

@@ -43,6 +43,9 @@ pub struct StorageConfig {
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
+    /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
+    #[serde(default)]
+    pub roster_file: Option<PathBuf>,
     /// The address for peers and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
@@ -53,6 +56,9 @@ pub struct StorageConfig {
     /// encryption. Off: by its address, as all others.
     #[serde(default = "yes")]
     pub rpc_local_socket: bool,
+    /// Whether this node carries connections between members that cannot reach each other.
+    #[serde(default = "yes")]
+    pub rpc_bridge: bool,
     /// Nodes to dial at start; the rest is learned from them.
     #[serde(default)]
     pub bootstrap_peers: Vec<Peer>,
@@ -153,9 +159,11 @@ impl StorageConfig {
             meta_cache_size: default_meta_cache(),
             rpc_secret: None,
             rpc_secret_file: None,
+            roster_file: None,
             rpc_bind_addr: default_rpc_bind(),
             rpc_public_addr: None,
             rpc_local_socket: true,
+            rpc_bridge: true,
             bootstrap_peers: Vec::new(),
             allow_world_readable_secrets: false,
             admin: StorageAdmin::default(),
@@ -172,9 +180,14 @@ impl StorageConfig {
         self.metadata_snapshots_dir.clone().unwrap_or_else(|| self.metadata_dir.join("snapshots"))
     }
 
-    /// The cluster's secret.
-    pub fn rpc_secret(&self) -> &RpcSecret {
-        self.resolved_rpc_secret.as_ref().expect("loading refuses a file without a secret")
+    /// Where the roster is kept. A node that is converted while it runs has no `roster_file` in its configuration.
+    pub fn roster_path(&self) -> PathBuf {
+        self.roster_file.clone().unwrap_or_else(|| self.metadata_dir.join("roster"))
+    }
+
+    /// The cluster's secret; `None` only with `roster_file`.
+    pub fn rpc_secret(&self) -> Option<&RpcSecret> {
+        self.resolved_rpc_secret.as_ref()
     }
 
     /// Whether no other machine can reach this node.
@@ -235,8 +248,11 @@ impl File for StorageConfig {
         self.workers.check(self.is_trial(), check);
         self.log.check(check);
         self.trace.check(check);
-        self.resolved_rpc_secret =
-            check.rpc_secret(self.rpc_secret.as_ref(), self.rpc_secret_file.as_deref());
+        self.resolved_rpc_secret = check.rpc_secret(
+            self.rpc_secret.as_ref(),
+            self.rpc_secret_file.as_deref(),
+            self.roster_file.as_deref(),
+        );
         let source = Source {
             key: "metrics_token",
             env: "HAYLOFT_METRICS_TOKEN",

@@ -187,7 +187,7 @@ fn a_missing_or_malformed_secret_is_refused() {
     assert!(only(parse::<StorageConfig>(&text, &none)).contains("64 hexadecimal digits"));
     let text = format!("{}rpc_secret = '{SECRET}'\n", minimal_storage());
     let config = parse::<StorageConfig>(&text, &none).unwrap();
-    assert_eq!(*config.rpc_secret(), RpcSecret::new([0xab; 32]));
+    assert_eq!(config.rpc_secret(), Some(&RpcSecret::new([0xab; 32])));
     assert!(!format!("{config:?}").contains("abab"), "{config:?}");
 }
 

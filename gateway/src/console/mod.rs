@@ -100,7 +100,7 @@ impl Console {
         Self {
             s3: S3Api::new(gateway.clone(), env.clone(), s3),
             sign_on: SignOn::new(&config.console, env.clone()),
-            sessions: Sessions::new(config.rpc_secret()),
+            sessions: Sessions::of(config, &env),
             attempts: Attempts::default(),
             gateway,
             env,

@@ -1,16 +1,19 @@
 //! Console sessions: a signed cookie that any gateway of the cluster can check. Only sign-outs are stored.
 //!
-//! The signature covers the cluster secret and the user's credential, so changing that credential ends the session.
+//! The signature covers a secret of the gateways and the user's credential, so changing that credential ends the session.
 
 use crate::auth::sigv4::{equal, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use hayloft_common::config::RpcSecret;
+use hayloft_common::config::{GatewayConfig, RpcSecret};
+use hayloft_common::env::Env;
 use http::{HeaderMap, HeaderValue, header};
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "hayloft";
 const LASTS_SECS: u64 = 12 * 3600;
+/// Characters of an admin token from which the cookie key is derived.
+const MIN_TOKEN: usize = 32;
 
 /// Whom a cookie names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +68,19 @@ impl<'a> Claimed<'a> {
 pub(super) struct Sessions(Vec<[u8; 32]>);
 
 impl Sessions {
-    pub(super) fn new(secret: &RpcSecret) -> Self {
+    /// With a roster there is no cluster secret, so gateways accept each other's cookies if they have the same admin token.
+    /// A short token is not used, because any user could guess it offline from a cookie; sessions then end at a restart.
+    pub(super) fn of(config: &GatewayConfig, env: &Env) -> Self {
+        match (config.rpc_secret().filter(|_| config.roster_file.is_none()), config.admin.admin_token()) {
+            (Some(secret), _) => Self::new(secret),
+            (None, Some(token)) if token.expose().len() >= MIN_TOKEN => {
+                Self(vec![hmac(token.expose().as_bytes(), b"hayloft console")])
+            }
+            (None, _) => Self(vec![env.random_bytes()]),
+        }
+    }
+
+    fn new(secret: &RpcSecret) -> Self {
         let others = secret.accepted().filter(|other| *other != secret.own());
         Self(
             [secret.own()].into_iter().chain(others).map(|secret| hmac(secret, b"hayloft console")).collect(),

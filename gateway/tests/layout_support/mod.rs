@@ -35,6 +35,7 @@ use hayloft_proto::message::membership::{
 use hayloft_proto::message::{self, Message};
 use hayloft_proto::secure::tls::TlsSecure;
 use hayloft_proto::server::{Handler, Incoming, Server, serve};
+use hayloft_proto::trust::Trust;
 use http::{Request, StatusCode};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
@@ -186,7 +187,7 @@ pub(crate) async fn gateway(nodes: &[Arc<Node>]) -> Core {
     let core = daemon::start(Parts {
         env: Env::real(),
         secure: Arc::new(TlsSecure::new(&Identity::generate().unwrap()).unwrap()),
-        secret: secret(),
+        trust: Trust::of_secret(secret()),
         zone: None,
         mode: ConsistencyMode::Consistent,
         storage_peers: nodes.iter().map(|node| node.peer()).collect(),

@@ -29,6 +29,7 @@ use hayloft_proto::hello::{Member, Role, RpcSecret};
 use hayloft_proto::k2v::K2v;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::server::{Handler, Incoming};
+use hayloft_proto::trust::Trust;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::meta::Engine;
@@ -422,7 +423,7 @@ impl World {
         let parts = Parts {
             secure: self.secure(host, &env),
             env: env.clone(),
-            secret: RpcSecret::new(SECRET),
+            trust: Trust::of_secret(RpcSecret::new(SECRET)),
             engine,
             disks,
             metadata_disk: Some(Arc::new(room)),

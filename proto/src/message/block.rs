@@ -89,11 +89,11 @@ pub struct ReportBlock {
     pub block: Hash,
 }
 
-message!(PutBlock => (), 20, Bulk, epoch: true);
-message!(ReferBlocks => ReferBlocksReply, 21, Small, epoch: true);
-message!(GetBlock => (), 22, Bulk, epoch: true);
-message!(ReportBlock => (), 23, Small, epoch: true);
-message!(PassBlock => PassBlockReply, 24, Bulk, epoch: true);
-message!(GetSlice => (), 25, Bulk, epoch: true);
-message!(FindBlock => FoundBlock, 27, Small, epoch: true);
-message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true);
+message!(PutBlock => (), 20, Bulk, epoch: true, from: Layout);
+message!(ReferBlocks => ReferBlocksReply, 21, Small, epoch: true, from: Gateways);
+message!(GetBlock => (), 22, Bulk, epoch: true, from: Layout);
+message!(ReportBlock => (), 23, Small, epoch: true, from: Layout);
+message!(PassBlock => PassBlockReply, 24, Bulk, epoch: true, from: Gateways);
+message!(GetSlice => (), 25, Bulk, epoch: true, from: Gateways);
+message!(FindBlock => FoundBlock, 27, Small, epoch: true, from: Gateways);
+message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways);

@@ -70,7 +70,7 @@ pub struct Promises {
     pub next: Option<serde_bytes::ByteBuf>,
 }
 
-message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true);
-message!(AcceptRow => AcceptReply, 11, Small, epoch: true);
-message!(ReleasePromises => (), 12, Small, epoch: false);
-message!(ReadPromises => Promises, 13, Small, epoch: true);
+message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout);
+message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout);
+message!(ReleasePromises => (), 12, Small, epoch: false, from: Layout);
+message!(ReadPromises => Promises, 13, Small, epoch: true, from: Layout);

@@ -228,10 +228,10 @@ pub struct PollK2vReply {
     pub fired: Vec<u64>,
 }
 
-message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true);
-message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true);
-message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true);
-message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true);
-message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true);
-message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true);
-message!(PollK2v => PollK2vReply, 106, Small, epoch: true);
+message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true, from: Gateways);
+message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways);
+message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways);
+message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true, from: Gateways);
+message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true, from: Gateways);
+message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true, from: Gateways);
+message!(PollK2v => PollK2vReply, 106, Small, epoch: true, from: Gateways);

@@ -1,12 +1,14 @@
 //! Who is there, which layout is in force, and how the next one is agreed on.
 
 use super::message;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
 };
 use hayloft_common::telemetry::totals::RequestTotals;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 
 /// For each node that was ever forgotten, a counter that is odd while it is forgotten and even once it has returned.
@@ -74,11 +76,14 @@ pub struct Notices {
     pub forgotten: Forgotten,
     /// Those that are connected to the replier itself. They are not passed on, so no report outlives its connection.
     pub old_gateways: Vec<OldGateway>,
+    /// The digest of the replier's roster, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<Hash>,
 }
 
 impl Notices {
     fn is_empty(&self) -> bool {
-        self.forgotten.is_empty() && self.old_gateways.is_empty()
+        self.forgotten.is_empty() && self.old_gateways.is_empty() && self.roster.is_none()
     }
 }
 
@@ -191,8 +196,11 @@ pub struct PeerLink {
     /// The peer keeps calling this node, which cannot call it back.
     pub inbound_only: bool,
     /// The smoothed round-trip time of pings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub rtt_micros: Option<u64>,
+    /// The bridge of the connection. It is the reporting node itself if the peer dials it for each connection.
+    #[serde(default)]
+    pub via: Option<NodeId>,
 }
 
 /// A gateway's requests, by wall-clock time since the epoch divided by `gateways::STEP`.
@@ -231,13 +239,21 @@ pub struct GatewayRecord {
     pub traffic: TrafficSamples,
 }
 
-message!(Exchange => ExchangeReply, 40, Small, epoch: false);
-message!(StageChanges => StagedChanges, 41, Small, epoch: false);
-message!(PrepareLayout => PrepareReply, 42, Small, epoch: false);
-message!(AcceptLayout => AcceptReply, 43, Small, epoch: false);
-message!(LearnLayout => (), 44, Small, epoch: false);
-message!(ReadInventory => Inventory, 45, Small, epoch: false);
-message!(ReadStatus => NodeStatus, 46, Small, epoch: false);
-message!(ReadReport => NodeReport, 47, Small, epoch: false);
-message!(AnnounceGateway => (), 48, Small, epoch: false);
-message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false);
+/// Merges the sender's encoded roster into the receiver's, durably, and answers with the result. `None` stands for no roster.
+/// Nodes before 0.3 do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SyncRoster {
+    pub roster: Option<ByteBuf>,
+}
+
+message!(Exchange => ExchangeReply, 40, Small, epoch: false, from: Members);
+message!(StageChanges => StagedChanges, 41, Small, epoch: false, from: Gateways);
+message!(PrepareLayout => PrepareReply, 42, Small, epoch: false, from: Layout);
+message!(AcceptLayout => AcceptReply, 43, Small, epoch: false, from: Layout);
+message!(LearnLayout => (), 44, Small, epoch: false, from: Layout);
+message!(ReadInventory => Inventory, 45, Small, epoch: false, from: Gateways);
+message!(ReadStatus => NodeStatus, 46, Small, epoch: false, from: Gateways);
+message!(ReadReport => NodeReport, 47, Small, epoch: false, from: Gateways);
+message!(AnnounceGateway => (), 48, Small, epoch: false, from: Gateways);
+message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false, from: Gateways);
+message!(SyncRoster => Option<ByteBuf>, 50, Small, epoch: false, from: Members);

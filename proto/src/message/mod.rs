@@ -5,6 +5,7 @@
 //! number, so that version N talks to N−1. Who serves a message: [`crate::server::Handler`] of the storage node.
 
 pub mod block;
+pub mod bridge;
 pub mod cas;
 pub mod k2v;
 pub mod membership;
@@ -24,6 +25,17 @@ pub enum Class {
     Bulk,
 }
 
+/// Which members of a roster may send a message (`common/docs/membership.md`, "Roles").
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Senders {
+    /// Client requests and operator commands.
+    Gateways,
+    /// Gateways, and storage nodes that have a role in the layout.
+    Layout,
+    /// Also bridges, and nodes without a role.
+    Members,
+}
+
 /// A request and how it is to be handled.
 pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Names the request on the wire; never reused.
@@ -34,6 +46,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Whether a node refuses it when the sender's layout epoch is older than its own
     /// (`common/docs/design.md`, "Layout").
     const CHECKS_EPOCH: bool;
+    const SENDERS: Senders;
     /// Whether asking twice does no more than asking once, so that it may be retried and hedged.
     const IDEMPOTENT: bool = true;
     type Reply: Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -76,14 +89,15 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
     newer::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
 }
 
-/// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check)`.
+/// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check, senders)`.
 macro_rules! message {
-    ($type:ty => $reply:ty, $method:literal, $class:ident, epoch: $epoch:literal) => {
+    ($type:ty => $reply:ty, $method:literal, $class:ident, epoch: $epoch:literal, from: $senders:ident) => {
         impl $crate::message::Message for $type {
             const METHOD: u16 = $method;
             const NAME: &'static str = stringify!($type);
             const CLASS: $crate::message::Class = $crate::message::Class::$class;
             const CHECKS_EPOCH: bool = $epoch;
+            const SENDERS: $crate::message::Senders = $crate::message::Senders::$senders;
             type Reply = $reply;
         }
     };

@@ -178,12 +178,12 @@ pub struct Findings {
     pub samples: Vec<String>,
 }
 
-message!(ListWorkers => Vec<WorkerInfo>, 80, Small, epoch: false);
-message!(ReadVariables => Variables, 81, Small, epoch: false);
-message!(SetVariable => Variables, 82, Small, epoch: false);
-message!(LaunchRepair => (), 83, Small, epoch: false);
-message!(ListBlockErrors => BlockErrors, 84, Small, epoch: false);
-message!(ReadBlockInfo => BlockInfo, 85, Small, epoch: false);
-message!(RetryBlocks => u64, 86, Small, epoch: false);
-message!(TakeSnapshot => SnapshotTaken, 87, Small, epoch: false);
-message!(ReadFindings => Findings, 88, Small, epoch: false);
+message!(ListWorkers => Vec<WorkerInfo>, 80, Small, epoch: false, from: Gateways);
+message!(ReadVariables => Variables, 81, Small, epoch: false, from: Gateways);
+message!(SetVariable => Variables, 82, Small, epoch: false, from: Gateways);
+message!(LaunchRepair => (), 83, Small, epoch: false, from: Gateways);
+message!(ListBlockErrors => BlockErrors, 84, Small, epoch: false, from: Gateways);
+message!(ReadBlockInfo => BlockInfo, 85, Small, epoch: false, from: Gateways);
+message!(RetryBlocks => u64, 86, Small, epoch: false, from: Gateways);
+message!(TakeSnapshot => SnapshotTaken, 87, Small, epoch: false, from: Gateways);
+message!(ReadFindings => Findings, 88, Small, epoch: false, from: Gateways);

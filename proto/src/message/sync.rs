@@ -212,14 +212,14 @@ pub struct ReadRenewalsReply {
     pub ages_ms: Vec<Option<u64>>,
 }
 
-message!(ReadTotals => Totals, 60, Small, epoch: true);
-message!(ReadLeaves => LeavesReply, 61, Small, epoch: true);
-message!(SyncRows => SyncRowsReply, 62, Bulk, epoch: true);
-message!(HaveBlocks => HaveBlocksReply, 63, Small, epoch: true);
-message!(HoldTombstones => HoldTombstonesReply, 64, Small, epoch: true);
-message!(CollectTombstones => (), 65, Small, epoch: true);
-message!(WorkDone => (), 66, Small, epoch: true);
-message!(AreQueued => AreQueuedReply, 67, Small, epoch: true);
-message!(ReadHeads => ReadHeadsReply, 68, Small, epoch: true);
-message!(ReadRenewals => ReadRenewalsReply, 69, Small, epoch: true);
-message!(ReadAhead => ReadAheadReply, 70, Bulk, epoch: false);
+message!(ReadTotals => Totals, 60, Small, epoch: true, from: Layout);
+message!(ReadLeaves => LeavesReply, 61, Small, epoch: true, from: Layout);
+message!(SyncRows => SyncRowsReply, 62, Bulk, epoch: true, from: Layout);
+message!(HaveBlocks => HaveBlocksReply, 63, Small, epoch: true, from: Members);
+message!(HoldTombstones => HoldTombstonesReply, 64, Small, epoch: true, from: Layout);
+message!(CollectTombstones => (), 65, Small, epoch: true, from: Layout);
+message!(WorkDone => (), 66, Small, epoch: true, from: Layout);
+message!(AreQueued => AreQueuedReply, 67, Small, epoch: true, from: Layout);
+message!(ReadHeads => ReadHeadsReply, 68, Small, epoch: true, from: Layout);
+message!(ReadRenewals => ReadRenewalsReply, 69, Small, epoch: true, from: Layout);
+message!(ReadAhead => ReadAheadReply, 70, Bulk, epoch: false, from: Layout);

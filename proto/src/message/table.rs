@@ -144,8 +144,8 @@ pub struct ReadCounters {
     pub partition_key: Vec<u8>,
 }
 
-message!(WriteRows => WriteRowsReply, 1, Small, epoch: true);
-message!(ReadRow => ReadRowReply, 2, Small, epoch: true);
-message!(ReadRange => ReadRangeReply, 3, Small, epoch: true);
-message!(ListKeys => ListKeysReply, 4, Small, epoch: true);
-message!(ReadCounters => IndexCounters, 5, Small, epoch: true);
+message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout);
+message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout);
+message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout);
+message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways);
+message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);

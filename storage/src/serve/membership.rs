@@ -98,6 +98,7 @@ impl Service {
             dial_error: pool.dial_error(info.id),
             inbound_only: control.membership.one_way(info.id) == Some(LinkDirection::Inbound),
             rtt_micros: pool.peer_stats(info.id).srtt.map(|rtt| rtt.as_micros() as u64),
+            via: pool.bridge_to(info.id),
         });
         reply(&NodeReport {
             status,

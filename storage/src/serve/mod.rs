@@ -4,12 +4,14 @@
 //! epoch. Each handler checks for itself whether the node serves the partition. Both checks are in `node::Control`.
 
 mod block;
+mod bridge;
 mod cas;
 mod collect;
 mod k2v;
 mod membership;
 mod operate;
 mod repair_row;
+mod roster;
 mod sync;
 mod table;
 
@@ -20,9 +22,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
 use hayloft_proto::body::Body;
+use hayloft_proto::bridge::Bridge;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::gateways::Directory;
 use hayloft_proto::hello::Role;
+use hayloft_proto::join::Registrar;
 use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
@@ -153,6 +157,11 @@ answers! {
         ReadReport => report,
         AnnounceGateway => announce_gateway,
         ListGateways => list_gateways,
+        SyncRoster => sync_roster,
+    }
+    bridge {
+        AwaitCallers => await_callers,
+        OpenBridge => open_bridge,
     }
 }
 
@@ -168,11 +177,15 @@ impl Service {
         }
     }
 
-    /// Decodes a request, and checks its epoch if the message type requires that.
+    /// Decodes a request, checks its epoch if the message type requires that, and checks that the peer may send it.
     fn admit<M: Message>(&self, call: Incoming) -> Result<Request<M>, RpcError> {
         let Head { epoch, message } = message::decode_request::<M>(&call.head)?;
         if M::CHECKS_EPOCH {
             self.node.control.check_epoch(epoch)?;
+        }
+        // After the epoch check, so that both sides judge the sender by the same layout.
+        self.authorize(call.peer, M::SENDERS, M::NAME)?;
+        if M::CHECKS_EPOCH {
             // Anti-entropy between nodes runs continuously and no client waits for it, so it does not count as client activity.
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();
@@ -212,5 +225,13 @@ impl Handler for Service {
 
     fn disconnected(&self, number: u64) {
         self.node.control.cluster.releases().disconnected(number);
+    }
+
+    fn bridge(&self) -> Option<&Bridge> {
+        Some(self.node.control.cluster.pool().bridge())
+    }
+
+    fn registrar(&self) -> Option<&dyn Registrar> {
+        Some(self)
     }
 }

@@ -10,14 +10,18 @@ use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::Row as _;
 use hayloft_proto::error::RpcError;
+use hayloft_proto::message::Senders;
 use hayloft_proto::message::table::{
-    ListKeys, ReadCounters, ReadRange, ReadRow, ReadRowReply, RowBytes, WriteRows, WriteRowsReply,
+    ListKeys, ReadCounters, ReadRange, ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
 impl Service {
     pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> Answer {
-        let Request { epoch, message, .. } = request;
+        let Request { epoch, message, peer, .. } = request;
+        if message.mode == WriteMode::Put {
+            self.authorize(peer, Senders::Gateways, "a client's write")?;
+        }
         self.check_rows(&message.rows)?;
         self.node.rows.metadata_space.check()?;
         let job = Job::rows(message).asked_at(self.asked_ms());

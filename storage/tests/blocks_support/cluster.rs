@@ -16,6 +16,7 @@ use hayloft_proto::limits::Limits;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::commit;
 use hayloft_storage::daemon::{self, Parts, Running};
@@ -59,7 +60,7 @@ impl Machine {
         let parts = Parts {
             env,
             secure: Arc::new(TlsSecure::new(&self.identity).unwrap()),
-            secret: RpcSecret::new([7; 32]),
+            trust: Trust::of_secret(RpcSecret::new([7; 32])),
             engine: Arc::new(self.metadata.open().unwrap()),
             disks: self.disks.clone(),
             metadata_disk: None,

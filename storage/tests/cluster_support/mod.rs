@@ -22,6 +22,7 @@ use hayloft_proto::limits::Limits;
 use hayloft_proto::message::block::{PutBlock, ReferBlocks};
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
 use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts, Running};
 use hayloft_storage::disk::MemoryDisk;
@@ -142,7 +143,7 @@ impl TestCluster {
         let env = Env { tasks: machine.tasks.clone(), ..Env::real() };
         let parts = Parts {
             secure: Arc::new(TlsSecure::new(&machine.identity).unwrap()),
-            secret: RpcSecret::new([7; 32]),
+            trust: Trust::of_secret(RpcSecret::new([7; 32])),
             engine: Arc::new(machine.meta.open().unwrap()),
             disks: vec![DiskConfig::disk(Arc::new(machine.disk.clone()))],
             metadata_disk: None,

@@ -23,6 +23,7 @@ use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::sync::RowSum;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::{self, Parts, Running};
@@ -111,7 +112,7 @@ impl Nodes {
         let parts = || Parts {
             env: env.clone(),
             secure: Arc::new(TlsSecure::new(&host.key).unwrap()),
-            secret: RpcSecret::new([7; 32]),
+            trust: Trust::of_secret(RpcSecret::new([7; 32])),
             engine: Arc::new(host.metadata.open().unwrap()),
             disks: vec![DiskConfig::disk(Arc::new(host.data.clone()))],
             metadata_disk: None,

@@ -57,7 +57,10 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_ahead_costs_one_snapshot_at_most() {
-        let timed = Timed::new(Snapshots::new("snapshots".into(), "key".into()), Duration::from_hours(1));
+        let timed = Timed::new(
+            Snapshots::new("snapshots".into(), "key".into(), "roster".into()),
+            Duration::from_hours(1),
+        );
         assert!(timed.is_due(Duration::ZERO, 5, Some(9)));
         *timed.taken.lock() = Some(Duration::ZERO);
         assert!(!timed.is_due(Duration::from_mins(59), 5, Some(9)));

@@ -5,31 +5,38 @@
 //! the very first connection, and one to a peer that closed properly, is waited for. A call to this node
 //! itself goes straight to the local handler.
 
+mod callbacks;
+mod dial;
+mod keeper;
+
 use crate::body::Body;
-use crate::caller::{self, Line};
+use crate::bridge::Bridge;
+use crate::caller::Line;
 use crate::error::RpcError;
 use crate::frame::{Request, TraceContext};
-use crate::greet::{self, GreetError, Greeted};
+use crate::greet::GreetError;
 use crate::handler::{Handler, Incoming};
 use crate::hello::{Kind, Member, Role};
 use crate::limits::Limits;
-use crate::link::LinkError;
 use crate::message::Class;
-use crate::secure::{Secure, Way, local_socket_name};
+use crate::secure::Secure;
 use crate::stats::{PeerMeter, PeerStats};
+use crate::trust::Trust;
 use crate::watched::Watched;
-use crate::widen;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use callbacks::CallbackListener;
+use dial::Route;
 use futures::FutureExt as _;
-use hayloft_common::env::{BoxStream, Env};
+use hayloft_common::env::{Accepted, Env, Listener};
 use hayloft_common::id::NodeId;
+use keeper::Keeper;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, mpsc};
 
 /// Calls that may take longer than this (polls) do not count for a peer's latency.
 const LONGEST_MEASURED: Duration = Duration::from_mins(1);
@@ -65,6 +72,8 @@ struct Slot {
 struct Peer {
     id: NodeId,
     addresses: Mutex<Vec<String>>,
+    /// Of the small connection, or of the last one while there is none.
+    route: Mutex<Option<Route>>,
     slots: [Slot; 2],
     meter: Arc<PeerMeter>,
     /// Wakes attempts that wait: a new address, or somebody who wants it tried now.
@@ -77,6 +86,7 @@ impl Peer {
         Arc::new(Self {
             id,
             addresses: Mutex::new(Vec::new()),
+            route: Mutex::new(None),
             slots: [slot(), slot()],
             meter: Arc::new(PeerMeter::default()),
             retry: Notify::new(),
@@ -88,6 +98,10 @@ impl Peer {
             Kind::Small => &self.slots[0],
             Kind::Bulk => &self.slots[1],
         }
+    }
+
+    fn bridge(&self) -> Option<NodeId> {
+        self.route.lock().as_ref().and_then(Route::bridge)
     }
 
     fn retire(&self) {
@@ -115,6 +129,9 @@ struct Inner {
     limits: Arc<Limits>,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     local: ArcSwapOption<LocalHandler>,
+    bridge: Arc<Bridge>,
+    /// On a storage node: hands its server the connections that it opened for callers at bridges.
+    callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
     /// What is left of [`Limits::padding`].
     padding: Arc<AtomicUsize>,
 }
@@ -129,12 +146,15 @@ impl Drop for Inner {
 
 impl Pool {
     pub fn new(env: Env, secure: Arc<dyn Secure>, member: Member, limits: Limits) -> Self {
+        let limits = Arc::new(limits);
         let inner = Inner {
+            bridge: Bridge::new(env.clone(), member.trust.clone(), limits.clone()),
+            callbacks: OnceLock::new(),
             env,
             secure,
             member,
             padding: Arc::new(AtomicUsize::new(limits.padding)),
-            limits: Arc::new(limits),
+            limits,
             peers: RwLock::new(BTreeMap::new()),
             local: ArcSwapOption::empty(),
         };
@@ -144,6 +164,27 @@ impl Pool {
     /// This node's id.
     pub fn local_id(&self) -> NodeId {
         self.inner.secure.local_id()
+    }
+
+    pub fn trust(&self) -> &Arc<Trust> {
+        &self.inner.member.trust
+    }
+
+    /// This node's bridge. Its handler must pass it the bridge messages.
+    pub fn bridge(&self) -> &Arc<Bridge> {
+        &self.inner.bridge
+    }
+
+    /// Makes this node callable through the nodes that it dials from now on. Only the first call has an effect.
+    pub fn listen_at_bridges(&self) -> Box<dyn Listener> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        let _ = self.inner.callbacks.set(sender);
+        Box::new(CallbackListener(receiver.into()))
+    }
+
+    /// The bridge through which a peer is connected. It is this node itself if the peer dials it for each connection.
+    pub fn bridge_to(&self, id: NodeId) -> Option<NodeId> {
+        self.peer(id).filter(|peer| matches!(peer.slot(Kind::Small).state.get(), State::Up(_)))?.bridge()
     }
 
     /// Lets calls to this node's own id reach `handler` without a socket.
@@ -291,14 +332,8 @@ impl Pool {
 
     /// Connects to an address to learn which node is there (and that it belongs to the cluster).
     pub async fn dial_unknown(&self, address: &str) -> Result<NodeId, RpcError> {
-        let greeted = self.inner.connect_one(address.to_owned(), None, Kind::Small, Duration::ZERO).await;
-        match greeted {
-            Ok(greeted) => Ok(greeted.peer),
-            Err(error) => {
-                tracing::warn!(address, %error, "cannot reach a bootstrap peer");
-                Err(error.to_rpc())
-            }
-        }
+        let greeted = self.inner.connect_address(address, None, Kind::Small).await;
+        greeted.map(|greeted| greeted.peer).map_err(|error| error.to_rpc())
     }
 
     fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
@@ -347,24 +382,6 @@ impl Pool {
 }
 
 impl Inner {
-    /// Tries a peer's socket on this machine, if it has one, then its addresses, each some time after the one before; the
-    /// first success wins.
-    async fn connect(&self, peer: &Peer, kind: Kind) -> Result<Greeted, GreetError> {
-        let addresses = peer.addresses.lock().clone();
-        if addresses.is_empty() {
-            return Err(GreetError::NoAddress);
-        }
-        let mut attempts = Vec::with_capacity(addresses.len() + 1);
-        if let Some(stream) = self.env.net.dial_local(&local_socket_name(peer.id)) {
-            attempts.push(self.greet(stream, Way::LocalSocket, Some(peer.id), kind).boxed());
-        }
-        for address in addresses {
-            let delay = self.limits.address_stagger * attempts.len() as u32;
-            attempts.push(self.connect_one(address, Some(peer.id), kind, delay).boxed());
-        }
-        futures::future::select_ok(attempts).await.map(|(greeted, _)| greeted)
-    }
-
     /// Has a connection of a peer made, and kept from now on, if none was asked for yet.
     fn keep(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
         let unused = peer.slot(kind).state.modify(|state| {
@@ -383,130 +400,5 @@ impl Inner {
     /// Whether bulk connections are made and widened before they are needed: somebody waits for what a gateway sends.
     fn widens(&self) -> bool {
         self.member.role == Role::Gateway && self.limits.padding > 0
-    }
-
-    async fn connect_one(
-        &self,
-        address: String,
-        expect: Option<NodeId>,
-        kind: Kind,
-        delay: Duration,
-    ) -> Result<Greeted, GreetError> {
-        tokio::time::sleep(delay).await;
-        let limit = self.limits.connect_timeout;
-        let dial = match kind {
-            Kind::Small => self.env.net.dial(&address),
-            Kind::Bulk => self.env.net.dial_bulk(&address),
-        };
-        let stream: BoxStream = tokio::time::timeout(limit, dial)
-            .await
-            .map_err(|_| GreetError::Timeout(limit))?
-            .map_err(GreetError::Connect)?;
-        self.greet(stream, Way::Network, expect, kind).await
-    }
-
-    async fn greet(
-        &self,
-        stream: BoxStream,
-        way: Way,
-        expect: Option<NodeId>,
-        kind: Kind,
-    ) -> Result<Greeted, GreetError> {
-        greet::dialled((stream, way), &*self.secure, &self.member, expect, kind, &self.limits).await
-    }
-}
-
-/// Keeps one connection of one peer alive until the peer is removed.
-struct Keeper {
-    pool: Weak<Inner>,
-    peer: Arc<Peer>,
-    kind: Kind,
-}
-
-impl Keeper {
-    async fn run(self) {
-        let mut failures = 0u32;
-        loop {
-            let Some(pool) = self.pool.upgrade() else { return };
-            match pool.connect(&self.peer, self.kind).await {
-                Ok(greeted) => {
-                    if failures > 0 {
-                        tracing::info!(peer = %self.peer.id, kind = ?self.kind, "peer is reachable again");
-                    }
-                    failures = 0;
-                    self.peer.meter.lies_beside(greeted.way == Way::LocalSocket);
-                    let meter = Some(self.peer.meter.clone());
-                    let (line, end) = caller::start(&pool.env, greeted, pool.limits.clone(), meter);
-                    if self.kind == Kind::Bulk && pool.widens() {
-                        let widen = widen::widen(pool.env.clone(), line.clone(), pool.padding.clone());
-                        pool.env.spawn("rpc widen", widen);
-                    }
-                    drop(pool);
-                    if !self.set(State::Up(line)) {
-                        return;
-                    }
-                    if !self.watch(end).await {
-                        return;
-                    }
-                }
-                Err(error) => {
-                    // Said once per outage; the pool keeps trying.
-                    if failures == 0 {
-                        tracing::warn!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is down");
-                    } else {
-                        tracing::debug!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is still down");
-                    }
-                    failures += 1;
-                    if !self.set(State::Down(error.to_rpc())) {
-                        return;
-                    }
-                    let back_off = pool.limits.back_off;
-                    let wait = back_off.spread(failures, pool.env.random_u64());
-                    let least = back_off.first.min(wait);
-                    drop(pool);
-                    let retry = self.peer.retry.notified();
-                    // However many want it: not more often.
-                    tokio::time::sleep(least).await;
-                    // Whichever comes first; both lead to the next attempt.
-                    let _ = tokio::time::timeout(wait.saturating_sub(least), retry).await;
-                }
-            }
-        }
-    }
-
-    /// Waits for the end of the connection. False if the peer was removed.
-    async fn watch(&self, end: oneshot::Receiver<LinkError>) -> bool {
-        let removed = self.peer.slot(self.kind).state.wait_for(|state| matches!(state, State::Removed));
-        let mut end = end;
-        let why = tokio::select! {
-            biased;
-            _ = removed => return false,
-            why = &mut end => why,
-        };
-        let next = match why {
-            // Silence: whoever calls meanwhile must not wait for a line that may be dead for long.
-            Ok(why @ LinkError::Silent(_)) => {
-                tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
-                State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() })
-            }
-            Ok(why) => {
-                tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection ended");
-                State::Connecting
-            }
-            // The connection's task was dropped: this node is being stopped.
-            Err(_) => return false,
-        };
-        self.set(next)
-    }
-
-    /// False if the peer was removed.
-    fn set(&self, next: State) -> bool {
-        self.peer.slot(self.kind).state.modify(|state| {
-            let removed = matches!(state, State::Removed);
-            if !removed {
-                *state = next;
-            }
-            !removed
-        })
     }
 }

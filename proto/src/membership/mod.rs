@@ -7,6 +7,9 @@
 //! once when it matters. An address that fails is tried again until an operator forgets its node, and a silent
 //! peer delays no other.
 
+mod discovery;
+mod roster_sync;
+
 use crate::body::Body;
 use crate::cluster::Cluster;
 use crate::message::{
@@ -17,7 +20,6 @@ use crate::one_way::{Direction, OneWay};
 use hayloft_common::codec;
 use hayloft_common::config::Peer;
 use hayloft_common::crdt::Crdt as _;
-use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Acks, Progress, StagedChanges};
@@ -32,8 +34,6 @@ use tokio::sync::{Notify, watch};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Between rounds while no storage node has answered yet.
 const EAGER_INTERVAL: Duration = Duration::from_millis(250);
-/// Between tries of a configured address where no node answers.
-const SEARCH: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
 /// Between hurried rounds: what changes within it travels together.
 const GOSSIP_GAP: Duration = Duration::from_millis(20);
 /// For one exchange.
@@ -132,10 +132,12 @@ impl Membership {
         self.gossip_now();
     }
 
-    /// A role overrides the mark: the node may have got one through another gateway at the same time.
+    /// A role overrides the mark: the node may have got one through another gateway at the same time. A node that is not in
+    /// the roster counts as marked.
     fn is_forgotten(&self, node: NodeId) -> bool {
         let marked = self.forgotten.lock().get(&node).is_some_and(|counter| counter % 2 == 1);
-        marked && !self.cluster.layout().has_role(node)
+        (marked || self.cluster.pool().trust().role_of(node).is_err())
+            && !self.cluster.layout().has_role(node)
     }
 
     fn merge_forgotten(&self, told: &Forgotten) {
@@ -146,6 +148,11 @@ impl Membership {
         }
         let nodes: Vec<NodeId> = forgotten.keys().copied().collect();
         drop(forgotten);
+        self.update_pool(nodes);
+    }
+
+    /// Stops dialling those of `nodes` that are forgotten, and dials the others again.
+    fn update_pool(&self, nodes: Vec<NodeId>) {
         for node in nodes {
             let told = self.peers.lock().get(&node).map(|info| info.addresses.clone());
             if self.is_forgotten(node) {
@@ -336,7 +343,11 @@ impl Membership {
             wall_ms: self.cluster.env().wall_millis(),
             progress,
             known,
-            notices: Notices { forgotten, old_gateways: self.cluster.releases().connected_gateways() },
+            notices: Notices {
+                forgotten,
+                old_gateways: self.cluster.releases().connected_gateways(),
+                roster: self.cluster.pool().trust().digest(),
+            },
         }
     }
 
@@ -359,6 +370,7 @@ impl Membership {
             let mut peers = self.peers.lock();
             if peers.get(&info.id).is_none_or(|known| known.incarnation < info.incarnation) {
                 self.cluster.pool().set_addresses(info.id, self.addresses(info.id, &info.addresses));
+                self.cluster.pool().trust().remember_addresses(info.id, &info.addresses);
                 self.cluster.releases().note_node(info);
                 peers.insert(info.id, info.clone());
             }
@@ -408,40 +420,10 @@ impl Membership {
 
     /// Starts gossiping; ends with the node's tasks.
     pub fn start(self: &Arc<Self>) {
-        for bootstrap in self.bootstrap.clone() {
-            let this = self.clone();
-            self.cluster.env().spawn("bootstrap", async move { this.find(bootstrap).await });
-        }
+        self.start_discovery();
+        self.start_roster_sync();
         let this = self.clone();
         self.cluster.env().spawn("gossip", async move { this.gossip().await });
-    }
-
-    /// Dials a configured address until the node there is known.
-    async fn find(self: Arc<Self>, bootstrap: Peer) {
-        let mut tries = 0;
-        loop {
-            match self.cluster.pool().dial_unknown(&bootstrap.addr).await {
-                Ok(id) if bootstrap.id.is_none_or(|wanted| wanted == id) => {
-                    if self.cluster.pool().local_id() == id {
-                        return;
-                    }
-                    self.configured.lock().insert(id, bootstrap.addr.clone());
-                    let told = self.peers.lock().get(&id).map(|info| info.addresses.clone());
-                    let addresses = self.addresses(id, &told.unwrap_or_default());
-                    self.cluster.pool().set_addresses(id, addresses);
-                    if self.exchange_with(id).await {
-                        return;
-                    }
-                }
-                Ok(id) => tracing::warn!(
-                    addr = bootstrap.addr, found = %id,
-                    "a different node than the configured one responds at this address; correct the peer's ID or address"
-                ),
-                Err(error) => tracing::warn!(addr = bootstrap.addr, %error, "cannot reach a peer; retrying"),
-            }
-            tries += 1;
-            tokio::time::sleep(self.jittered(SEARCH.wait(tries))).await;
-        }
     }
 
     /// One exchange with every storage node known, all at once. True if one of them answered.
@@ -534,6 +516,11 @@ impl Membership {
                     self.cluster.learn(layout).await;
                 } else if reply.epoch < self.cluster.layout().epoch {
                     self.cluster.teach(id);
+                }
+                if reply.notices.roster != self.cluster.pool().trust().digest()
+                    && let Err(error) = self.sync_roster(id).await
+                {
+                    tracing::warn!(peer = %id.short(), %error, "cannot exchange rosters");
                 }
                 true
             }

@@ -1,0 +1,14 @@
+//! How a machine with a token becomes a member (`common/docs/membership.md`, "Joining").
+//!
+//! A join connection carries one request and its reply, and never reaches the handler of calls. Every request can be repeated:
+//! the same keys get the same answer, even after the token has expired.
+
+mod applicant;
+mod registrar;
+mod wire;
+
+pub use applicant::{Applicant, Application, JoinError, Joined, Offer};
+pub use registrar::Registrar;
+pub(crate) use registrar::answer;
+pub(crate) use wire::JOIN_TIMEOUT;
+pub use wire::{JoinRefusal, Probe};

@@ -1,0 +1,31 @@
+//! Connections to nodes that accept none (`common/docs/membership.md`, "Bridges"). Nodes before 0.3 know neither message.
+
+use super::message;
+use hayloft_common::id::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+
+/// A random number with which one TCP connection to a bridge says which end of which bridged connection it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ticket(pub ByteArray<16>);
+
+/// A long poll of a node at a bridge. It is answered when somebody wants to connect to that node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitCallers {}
+
+/// Asks a node to dial the bridge, and to serve that connection as if it had accepted it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Callback {
+    pub ticket: Ticket,
+    pub bulk: bool,
+}
+
+/// Asks a bridge for a connection to `target`. The sender dials the bridge with the ticket that it gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenBridge {
+    pub target: NodeId,
+    pub bulk: bool,
+}
+
+message!(AwaitCallers => Vec<Callback>, 51, Small, epoch: false, from: Members);
+message!(OpenBridge => Ticket, 52, Small, epoch: false, from: Members);

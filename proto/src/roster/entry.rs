@@ -1,0 +1,131 @@
+//! The signed statements of which a roster consists.
+
+use super::key::{SigningKey, verify};
+use crate::message;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::{ClusterId, NodeId};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use std::collections::BTreeSet;
+
+/// Bytes of a machine's name or zone.
+pub const MAX_NAME: usize = 63;
+/// An admission has the most: the invitation, a node, a gateway and the registrar.
+const MAX_SIGNATURES: usize = 4;
+
+/// The cluster that a roster describes. Every signature covers it, so no entry is valid in another cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Authority {
+    /// The public half of the key that is derived from the recovery key.
+    pub root: NodeId,
+    pub cluster: ClusterId,
+}
+
+/// The public keys of one machine's daemons.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineKeys {
+    pub node: Option<NodeId>,
+    pub gateway: Option<NodeId>,
+}
+
+impl MachineKeys {
+    pub fn iter(self) -> impl Iterator<Item = NodeId> {
+        self.node.into_iter().chain(self.gateway)
+    }
+}
+
+/// What a machine is called and what it may do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    pub name: String,
+    pub zone: String,
+    /// Without it, the machine's node is only a bridge.
+    pub storage: bool,
+    pub gateway: bool,
+}
+
+impl Grant {
+    /// Bounded, so that a member's credential fits into a handshake.
+    pub fn is_valid(&self) -> bool {
+        [&self.name, &self.zone]
+            .iter()
+            .all(|text| (1..=MAX_NAME).contains(&text.len()) && !text.contains(char::is_control))
+    }
+}
+
+/// Permission for one machine to join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The public half of the token's key.
+    pub key: NodeId,
+    pub grant: Grant,
+    /// The one node that may confirm the admission. That it confirms only the first makes the token single-use.
+    pub registrar: NodeId,
+    /// By the registrar's view of the cluster's time.
+    pub expires_ms: u64,
+}
+
+/// What an entry says. Variants may only be appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Statement {
+    /// Makes a machine a member without an invitation. Signed by the root key.
+    Add(Grant, MachineKeys),
+    /// Signed by the root key, or by a gateway unless it grants a gateway.
+    Invite(Invitation),
+    /// Signed by the invitation, the machine's keys and the registrar, in this order.
+    Admit { invitation: NodeId, keys: MachineKeys },
+    /// Revokes members or invitations for good. Signed by the root key, or by a gateway unless it revokes a gateway.
+    Remove {
+        keys: Vec<NodeId>,
+        /// The entries that these keys signed before. All others are void, so a removed machine cannot backdate one.
+        keep: BTreeSet<Hash>,
+    },
+    /// `rpc_secret` is no longer accepted. Signed by the root key.
+    RetireSecret,
+}
+
+/// A statement and its signatures.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    /// The encoded statement. It stays as it was signed, even if a later release wrote more than this one reads.
+    body: ByteBuf,
+    signatures: Vec<(NodeId, ByteBuf)>,
+}
+
+impl Entry {
+    pub fn new(authority: Authority, statement: &Statement, signer: &SigningKey) -> Self {
+        let body = ByteBuf::from(message::encode(statement).to_vec());
+        Self { body, signatures: Vec::new() }.countersigned(authority, signer)
+    }
+
+    pub fn countersigned(mut self, authority: Authority, signer: &SigningKey) -> Self {
+        let signature = signer.sign(&self.signed_bytes(authority));
+        self.signatures.push((signer.id(), signature.into()));
+        self
+    }
+
+    /// `None` for a statement of a later release.
+    pub fn statement(&self) -> Option<Statement> {
+        message::decode("a roster statement", &self.body).ok()
+    }
+
+    pub fn signers(&self) -> Vec<NodeId> {
+        self.signatures.iter().map(|(key, _)| *key).collect()
+    }
+
+    /// Covers the statement and who signed it. The signatures are left out because a signer can vary them.
+    pub fn id(&self) -> Hash {
+        Hash::of(&message::encode(&(&self.body, self.signers())))
+    }
+
+    pub(super) fn is_authentic(&self, authority: Authority) -> bool {
+        let signed = self.signed_bytes(authority);
+        (1..=MAX_SIGNATURES).contains(&self.signatures.len())
+            && self.signatures.iter().all(|(key, signature)| verify(*key, &signed, signature))
+    }
+
+    fn signed_bytes(&self, authority: Authority) -> Vec<u8> {
+        [b"hayloft roster entry", authority.root.as_bytes(), authority.cluster.as_bytes(), &self.body]
+            .concat()
+    }
+}

@@ -1,0 +1,182 @@
+//! Decides which entries have authority, and who is a member as a result.
+//!
+//! Entries are evaluated in four stages, and no stage changes the authority of an earlier one: the root key's entries, the
+//! admissions to its invitations, the gateways' entries, and the admissions to theirs. So the result depends only on the set of
+//! entries, and nothing that a gateway signs can affect another gateway.
+
+use super::entry::{Entry, Grant, Invitation, MachineKeys, Statement};
+use super::types::{InvitationState, Invited, MemberRole, RosterMember};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Evaluation {
+    /// Those that have authority.
+    pub(super) entries: BTreeMap<Hash, Entry>,
+    /// Removed ones too.
+    pub(super) members: BTreeMap<NodeId, RosterMember>,
+    pub(super) invitations: BTreeMap<NodeId, Invited>,
+    /// Revoked keys, each with those of its entries that stay valid.
+    pub(super) removed: BTreeMap<NodeId, BTreeSet<Hash>>,
+    /// For each member and invitation, the entries that link it to the root key.
+    pub(super) basis: BTreeMap<NodeId, Vec<Hash>>,
+    pub(super) secret_retired: bool,
+}
+
+struct Parsed<'a> {
+    id: Hash,
+    entry: &'a Entry,
+    signers: Vec<NodeId>,
+    statement: Option<Statement>,
+}
+
+impl Evaluation {
+    /// The signatures of `entries` have been verified.
+    pub(super) fn of(root: NodeId, entries: &BTreeMap<Hash, Entry>) -> Self {
+        let all: Vec<Parsed<'_>> = entries
+            .iter()
+            .map(|(id, entry)| Parsed {
+                id: *id,
+                entry,
+                signers: entry.signers(),
+                statement: entry.statement(),
+            })
+            .collect();
+        let mut this = Self::default();
+        for parsed in all.iter().filter(|parsed| parsed.signers == [root]) {
+            this.apply_root_entry(parsed);
+        }
+        this.apply_admissions(&all);
+        let by_gateways: Vec<&Parsed<'_>> = all
+            .iter()
+            .filter(|parsed| matches!(parsed.signers[..], [signer] if this.is_gateway(signer)))
+            .filter(|parsed| !this.is_void(parsed))
+            .collect();
+        for parsed in by_gateways {
+            this.apply_gateway_entry(parsed);
+        }
+        this.apply_admissions(&all);
+        for (key, invited) in &mut this.invitations {
+            if invited.state == InvitationState::Open && this.removed.contains_key(key) {
+                invited.state = InvitationState::Cancelled;
+            }
+        }
+        this
+    }
+
+    fn is_gateway(&self, key: NodeId) -> bool {
+        self.members.get(&key).is_some_and(|member| member.role == MemberRole::Gateway)
+    }
+
+    /// Whether a signer was removed before it signed this entry.
+    fn is_void(&self, parsed: &Parsed<'_>) -> bool {
+        parsed.signers.iter().any(|key| self.removed.get(key).is_some_and(|keep| !keep.contains(&parsed.id)))
+    }
+
+    fn accept(&mut self, parsed: &Parsed<'_>) {
+        self.entries.insert(parsed.id, parsed.entry.clone());
+    }
+
+    fn apply_root_entry(&mut self, parsed: &Parsed<'_>) {
+        match &parsed.statement {
+            Some(Statement::Add(grant, keys)) if grant.is_valid() => self.add(grant, *keys, &[parsed.id]),
+            Some(Statement::Invite(invitation)) if self.is_new(invitation) => {
+                self.invite(invitation, vec![parsed.id]);
+            }
+            Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
+            Some(Statement::RetireSecret) => self.secret_retired = true,
+            // A statement of a later release is passed on, so that rosters become equal during an upgrade.
+            None => {}
+            Some(_) => return,
+        }
+        self.accept(parsed);
+    }
+
+    fn apply_gateway_entry(&mut self, parsed: &Parsed<'_>) {
+        match &parsed.statement {
+            Some(Statement::Invite(invitation)) if self.is_new(invitation) && !invitation.grant.gateway => {
+                let issuer = parsed.signers.iter().filter_map(|key| self.basis.get(key)).flatten();
+                let basis = issuer.copied().chain([parsed.id]).collect();
+                self.invite(invitation, basis);
+            }
+            Some(Statement::Remove { keys, keep }) => {
+                for key in keys {
+                    let invites_gateway =
+                        self.invitations.get(key).is_some_and(|invited| invited.invitation.grant.gateway);
+                    if !self.is_gateway(*key) && !invites_gateway {
+                        self.remove(*key, keep);
+                    }
+                }
+            }
+            None => {}
+            Some(_) => return,
+        }
+        self.accept(parsed);
+    }
+
+    /// Applies the admissions to the invitations that are still open.
+    fn apply_admissions(&mut self, all: &[Parsed<'_>]) {
+        let mut found: BTreeMap<NodeId, Vec<(&Parsed<'_>, MachineKeys)>> = BTreeMap::new();
+        for parsed in all {
+            let Some(Statement::Admit { invitation: key, keys }) = parsed.statement else { continue };
+            let Some(Invited { invitation, state: InvitationState::Open }) = self.invitations.get(&key)
+            else {
+                continue;
+            };
+            let signers = [key].into_iter().chain(keys.iter()).chain([invitation.registrar]);
+            let is_granted = keys.gateway.is_none() || invitation.grant.gateway;
+            if is_granted && signers.eq(parsed.signers.iter().copied()) && !self.is_void(parsed) {
+                found.entry(key).or_default().push((parsed, keys));
+            }
+        }
+        for (key, mut admissions) in found {
+            // Two are enough to prove the conflict to every other member.
+            admissions.truncate(2);
+            for (parsed, _) in &admissions {
+                self.accept(parsed);
+            }
+            let basis = self.basis.entry(key).or_default();
+            basis.extend(admissions.iter().map(|(parsed, _)| parsed.id));
+            let basis = basis.clone();
+            let Some(invited) = self.invitations.get_mut(&key) else { continue };
+            if let [(_, keys)] = admissions[..] {
+                invited.state = InvitationState::Used(keys);
+                let grant = invited.invitation.grant.clone();
+                self.add(&grant, keys, &basis);
+            } else {
+                invited.state = InvitationState::UsedTwice;
+            }
+        }
+    }
+
+    fn is_new(&self, invitation: &Invitation) -> bool {
+        invitation.grant.is_valid() && !self.basis.contains_key(&invitation.key)
+    }
+
+    fn invite(&mut self, invitation: &Invitation, basis: Vec<Hash>) {
+        let invited = Invited { invitation: invitation.clone(), state: InvitationState::Open };
+        self.invitations.insert(invitation.key, invited);
+        self.basis.insert(invitation.key, basis);
+    }
+
+    /// A key keeps the first role that it gets.
+    fn add(&mut self, grant: &Grant, keys: MachineKeys, basis: &[Hash]) {
+        let node_role = if grant.storage { MemberRole::Storage } else { MemberRole::Bridge };
+        let gateway = keys.gateway.filter(|_| grant.gateway);
+        for (id, role) in [(keys.node, node_role), (gateway, MemberRole::Gateway)] {
+            if let Some(id) = id.filter(|id| !self.basis.contains_key(id)) {
+                self.members.insert(
+                    id,
+                    RosterMember { id, name: grant.name.clone(), zone: grant.zone.clone(), role },
+                );
+                self.basis.insert(id, basis.to_vec());
+            }
+        }
+    }
+
+    /// After several removals of one key, an entry stays valid only if all of them keep it.
+    fn remove(&mut self, key: NodeId, keep: &BTreeSet<Hash>) {
+        self.removed.entry(key).or_insert_with(|| keep.clone()).retain(|id| keep.contains(id));
+    }
+}

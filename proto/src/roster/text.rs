@@ -1,0 +1,212 @@
+//! The two secrets that people copy or type: the recovery key and the invitation token.
+//!
+//! Both use Crockford's base 32 with a checksum. Parsing ignores case, hyphens and white space, so a line that was wrapped by a
+//! mail program or copied from paper still works.
+
+use super::entry::Authority;
+use super::key::SigningKey;
+use hayloft_common::id::{ClusterId, NodeId};
+use std::fmt;
+use std::str::FromStr;
+
+const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
+const CHECKSUM_DIGITS: usize = 4;
+const GROUP_DIGITS: usize = 6;
+const TOKEN_PREFIX: &str = "hl1-";
+
+/// Why a text is not a recovery key or a token. It never repeats the text.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum TextError {
+    #[error("this is not a recovery key: expected six groups of six letters and digits")]
+    NotRecoveryKey,
+    #[error("the recovery key has a typing error: its checksum does not match")]
+    MistypedRecoveryKey,
+    #[error("this is not an invitation token: a token begins with `hl1-`, and `hayloft invite` prints it")]
+    NotToken,
+    #[error("the token is incomplete or has a typing error: copy the whole of it")]
+    DamagedToken,
+}
+
+fn base32(bytes: &[u8]) -> String {
+    let bit = |at: usize| bytes.get(at / 8).map_or(0, |byte| usize::from(byte >> (7 - at % 8) & 1));
+    let digit = |first: usize| (first..first + 5).fold(0, |value, at| value << 1 | bit(at));
+    (0..bytes.len() * 8).step_by(5).map(|first| char::from(ALPHABET[digit(first)])).collect()
+}
+
+fn encode(bytes: &[u8]) -> String {
+    base32(bytes) + &base32(blake3::hash(bytes).as_bytes())[..CHECKSUM_DIGITS]
+}
+
+/// The digits of a text in their canonical form.
+fn digits(text: &str) -> String {
+    let canonical = |c: char| match c.to_ascii_uppercase() {
+        'O' => '0',
+        'I' | 'L' => '1',
+        other => other,
+    };
+    // Word processors turn hyphens into dashes.
+    let is_separator =
+        |c: &char| c.is_whitespace() || matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{feff}');
+    text.chars().filter(|c| !is_separator(c)).map(canonical).collect()
+}
+
+/// `None` unless the checksum matches.
+fn decode(digits: &str) -> Option<Vec<u8>> {
+    let (mut bytes, mut value, mut bits) = (Vec::new(), 0_u32, 0);
+    for digit in digits.bytes().take(digits.len().checked_sub(CHECKSUM_DIGITS)?) {
+        value = (value << 5 | ALPHABET.iter().position(|known| *known == digit)? as u32) & 0xffff;
+        bits += 5;
+        if bits >= 8 {
+            bits -= 8;
+            bytes.push((value >> bits) as u8);
+        }
+    }
+    (encode(&bytes) == digits).then_some(bytes)
+}
+
+/// The secret from which a cluster's root key is derived. No machine stores it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RecoveryKey([u8; 20]);
+
+impl RecoveryKey {
+    pub fn new(random: [u8; 20]) -> Self {
+        Self(random)
+    }
+
+    pub fn root_key(&self) -> SigningKey {
+        SigningKey::from_seed(&blake3::derive_key("hayloft root key", &self.0))
+    }
+
+    /// The authority of a cluster that was created with this key. A converted cluster keeps its own ID instead.
+    pub fn authority(&self) -> Authority {
+        let root = self.root_key().id();
+        Authority { root, cluster: ClusterId(fingerprint("hayloft cluster id", root)) }
+    }
+
+    pub fn to_text(&self) -> String {
+        let digits = encode(&self.0);
+        let groups = (0..digits.len()).step_by(GROUP_DIGITS).map(|at| &digits[at..at + GROUP_DIGITS]);
+        groups.collect::<Vec<_>>().join("-")
+    }
+}
+
+impl FromStr for RecoveryKey {
+    type Err = TextError;
+
+    fn from_str(text: &str) -> Result<Self, TextError> {
+        let digits = digits(text);
+        if digits.chars().count() != GROUP_DIGITS * 6 {
+            return Err(TextError::NotRecoveryKey);
+        }
+        decode(&digits)
+            .and_then(|bytes| bytes.try_into().ok())
+            .map(Self)
+            .ok_or(TextError::MistypedRecoveryKey)
+    }
+}
+
+impl fmt::Debug for RecoveryKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(recovery key)")
+    }
+}
+
+fn fingerprint(purpose: &str, root: NodeId) -> [u8; 16] {
+    let hash = blake3::derive_key(purpose, &root.0);
+    std::array::from_fn(|at| hash[at])
+}
+
+/// What an invited machine needs: the invitation's private key, a fingerprint of the root key, and the registrar's addresses.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    seed: [u8; 16],
+    root: [u8; 16],
+    /// `host:port`, the best first.
+    pub addresses: Vec<String>,
+}
+
+impl Token {
+    pub fn new(random: [u8; 16], root: NodeId, addresses: Vec<String>) -> Self {
+        Self { seed: random, root: fingerprint("hayloft token root", root), addresses }
+    }
+
+    /// Its public half identifies the invitation in the roster.
+    pub fn key(&self) -> SigningKey {
+        SigningKey::from_seed(&blake3::derive_key("hayloft invitation key", &self.seed))
+    }
+
+    pub fn is_for(&self, root: NodeId) -> bool {
+        self.root == fingerprint("hayloft token root", root)
+    }
+
+    pub fn to_text(&self) -> String {
+        let bytes = [&self.seed[..], &self.root, self.addresses.join(",").as_bytes()].concat();
+        TOKEN_PREFIX.to_owned() + &encode(&bytes)
+    }
+}
+
+impl FromStr for Token {
+    type Err = TextError;
+
+    fn from_str(text: &str) -> Result<Self, TextError> {
+        let all = digits(text);
+        let rest = all.strip_prefix(&digits(TOKEN_PREFIX)).ok_or(TextError::NotToken)?;
+        let parse = |bytes: Vec<u8>| {
+            let (seed, rest) = bytes.split_first_chunk()?;
+            let (root, addresses) = rest.split_first_chunk()?;
+            let addresses = std::str::from_utf8(addresses).ok()?.split(',').map(str::to_owned).collect();
+            Some(Self { seed: *seed, root: *root, addresses })
+        };
+        decode(rest).and_then(parse).ok_or(TextError::DamagedToken)
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(token)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn a_recovery_key_is_read_as_people_type_it() {
+        let key = RecoveryKey::new([0; 20]);
+        let text = key.to_text();
+        assert_eq!(text.len(), 41);
+        for typed in [
+            text.to_lowercase(),
+            text.replace('-', " "),
+            text.replace('-', "\u{2013}"),
+            text.replace('0', "O"),
+        ] {
+            assert_eq!(format!("\u{feff}{typed}\r\n").parse(), Ok(key.clone()));
+        }
+        assert_eq!(text.replacen('0', "7", 1).parse::<RecoveryKey>(), Err(TextError::MistypedRecoveryKey));
+        assert_eq!(text[1..].parse::<RecoveryKey>(), Err(TextError::NotRecoveryKey));
+    }
+
+    #[test]
+    fn a_token_survives_wrapping_and_no_part_of_it_is_accepted() {
+        let token = Token::new([3; 16], NodeId([4; 32]), vec!["a.example:3901".into(), "[::1]:1".into()]);
+        let text = token.to_text();
+        assert_eq!(format!("{}\n  {}", &text[..40], &text[40..]).parse(), Ok(token.clone()));
+        for end in TOKEN_PREFIX.len()..text.len() {
+            assert_eq!(text[..end].parse::<Token>(), Err(TextError::DamagedToken));
+        }
+        assert_eq!("lyon".parse::<Token>(), Err(TextError::NotToken));
+        assert!(token.is_for(NodeId([4; 32])) && !token.is_for(NodeId([5; 32])));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_round_trip_and_no_text_panics(bytes in prop::collection::vec(any::<u8>(), 0..80), text in ".{0,60}") {
+            prop_assert_eq!(decode(&encode(&bytes)), Some(bytes));
+            let token = format!("hl1-{text}").parse::<Token>();
+            prop_assert!(token.is_err() && text.parse::<RecoveryKey>().is_err());
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The members and invitations that follow from a roster's entries.
+
+use super::entry::{Invitation, MachineKeys};
+use hayloft_common::id::NodeId;
+
+/// What a member may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberRole {
+    Storage,
+    /// A storage node that only gossips and bridges connections. It never receives rows or blocks.
+    Bridge,
+    Gateway,
+}
+
+/// One daemon. A machine with a node and a gateway is two members of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RosterMember {
+    pub id: NodeId,
+    pub name: String,
+    pub zone: String,
+    pub role: MemberRole,
+}
+
+/// An invitation and what became of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Invited {
+    pub invitation: Invitation,
+    pub state: InvitationState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InvitationState {
+    /// Unused; it may have expired.
+    Open,
+    Used(MachineKeys),
+    Cancelled,
+    /// Its registrar confirmed two machines. Nobody can tell which was meant, so neither is a member.
+    UsedTwice,
+}

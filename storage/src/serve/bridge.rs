@@ -1,0 +1,17 @@
+//! The messages of this node's bridge.
+
+use super::{Answer, Request, Service, reply};
+use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
+
+impl Service {
+    pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> Answer {
+        let pool = self.node.control.cluster.pool();
+        // If the peer seems to be down, it can be called back from now on.
+        pool.probe(request.peer);
+        reply(&pool.bridge().await_callers(request.peer).await)
+    }
+
+    pub(super) async fn open_bridge(&self, request: Request<OpenBridge>) -> Answer {
+        reply(&self.node.control.cluster.pool().bridge().open(request.peer, &request.message)?)
+    }
+}

@@ -1,0 +1,67 @@
+//! What the roster means for a node: who may send which message, and the admission of new machines.
+
+use super::{Answer, Request, Service, reply};
+use async_trait::async_trait;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Role, StagedChanges};
+use hayloft_common::stamp::HybridClock;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::join::Registrar;
+use hayloft_proto::message::Senders;
+use hayloft_proto::message::membership::{PeerInfo, SyncRoster};
+use hayloft_proto::roster::MemberRole;
+
+impl Service {
+    /// Fails unless `peer` is among the `senders` of the request called `what`.
+    pub(super) fn authorize(&self, peer: NodeId, senders: Senders, what: &str) -> Result<(), RpcError> {
+        let cluster = &self.node.control.cluster;
+        if peer == self.node.id {
+            return Ok(());
+        }
+        // A peer without a role has proved the secret, which gives it every right.
+        let role = cluster.pool().trust().role_of(peer).map_err(RpcError::Refused)?;
+        match (role, senders) {
+            (None | Some(MemberRole::Gateway), _) | (_, Senders::Members) => Ok(()),
+            (Some(MemberRole::Storage), Senders::Layout) if cluster.layout().has_role(peer) => Ok(()),
+            // Transient, because either side may only be behind with the layout.
+            (Some(MemberRole::Storage), Senders::Layout) => Err(RpcError::remote(
+                RemoteCode::NotReady,
+                format!("a node without a role in the layout may not send {what}"),
+            )),
+            (Some(MemberRole::Storage), Senders::Gateways) => {
+                Err(RpcError::remote(RemoteCode::Forbidden, format!("only a gateway may send {what}")))
+            }
+            (Some(MemberRole::Bridge), _) => {
+                Err(RpcError::remote(RemoteCode::Forbidden, format!("a bridge may not send {what}")))
+            }
+        }
+    }
+
+    pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> Answer {
+        reply(&self.node.control.membership.answer_roster(&request.message).await?)
+    }
+}
+
+#[async_trait]
+impl Registrar for Service {
+    fn now_ms(&self) -> u64 {
+        self.node.env.wall_millis().saturating_add_signed(self.node.control.membership.clock_offset_ms())
+    }
+
+    fn peers(&self) -> Vec<PeerInfo> {
+        self.node.control.membership.peers()
+    }
+
+    async fn stage(&self, node: NodeId, zone: &str, capacity: u64) -> Result<(), String> {
+        let control = &self.node.control;
+        if control.cluster.layout().has_role(node) {
+            return Ok(());
+        }
+        let stamp = HybridClock::new(self.node.env.clone()).above(control.membership.staged().floor());
+        let mut change = StagedChanges::default();
+        change.stage_role(node, Some(Role { zone: zone.to_owned(), capacity, tags: Vec::new() }), stamp);
+        let staged = control.layout_store.stage(&change).await.map_err(|error| error.to_string())?;
+        control.membership.merge_staged(&staged);
+        Ok(())
+    }
+}
