@@ -4,10 +4,13 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod agree;
+mod bridge;
 mod calls;
 mod cas;
 mod fanout;
 mod forms;
 mod greeting;
+mod homes;
 mod local_socket;
+mod roster;
 mod support;

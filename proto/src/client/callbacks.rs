@@ -3,8 +3,9 @@
 //!
 //! Every node does this, whether it needs to or not. A node cannot know who can reach it, and an idle poll costs nothing.
 
-use super::Inner;
-use super::dial::{Endpoint, call};
+use super::dial::call;
+use super::peer::Endpoint;
+use super::shared::Inner;
 use crate::bridge::POLL_TIME;
 use crate::caller::Line;
 use crate::hello::Kind;

@@ -1,6 +1,7 @@
 //! Makes one connection to a peer: directly if possible, otherwise through a bridge.
 
-use super::{Inner, Peer, State};
+use super::peer::{Endpoint, Peer, Route, State};
+use super::shared::Inner;
 use crate::body::Body;
 use crate::caller::Line;
 use crate::error::{Refusal, RemoteCode, RpcError};
@@ -27,30 +28,6 @@ const OPEN_DEADLINE: Duration = Duration::from_secs(2);
 const MAX_BRIDGES: usize = 4;
 /// The first protocol version with bridges.
 pub(super) const BRIDGE_PROTOCOL: u16 = 2;
-
-/// The way of a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Route {
-    Direct(Endpoint),
-    /// Through this node's bridge. If that is the local node, the peer has dialled it and no third node is involved.
-    Via(NodeId),
-}
-
-/// Where a node accepts this member's connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Endpoint {
-    LocalSocket(NodeId),
-    Address(String),
-}
-
-impl Route {
-    pub(super) fn bridge(&self) -> Option<NodeId> {
-        match self {
-            Self::Direct(_) => None,
-            Self::Via(bridge) => Some(*bridge),
-        }
-    }
-}
 
 pub(super) type Connected = (Greeted, Route);
 

@@ -1,8 +1,9 @@
 //! Keeps one connection of one peer alive, on the shortest route that works, until the peer is removed from the pool.
 
 use super::callbacks::await_callers;
-use super::dial::{BRIDGE_PROTOCOL, Connected, Route};
-use super::{Inner, Peer, State};
+use super::dial::{BRIDGE_PROTOCOL, Connected};
+use super::peer::{Peer, Route, State};
+use super::shared::Inner;
 use crate::caller::{self, Line};
 use crate::error::{Refusal, RpcError};
 use crate::greet::GreetError;

@@ -8,6 +8,8 @@
 mod callbacks;
 mod dial;
 mod keeper;
+mod peer;
+mod shared;
 
 use crate::body::Body;
 use crate::bridge::Bridge;
@@ -16,27 +18,27 @@ use crate::error::RpcError;
 use crate::frame::{Request, TraceContext};
 use crate::greet::GreetError;
 use crate::handler::{Handler, Incoming};
-use crate::hello::{Kind, Member, Role};
+use crate::hello::{Kind, Member};
 use crate::limits::Limits;
 use crate::message::Class;
 use crate::secure::Secure;
-use crate::stats::{PeerMeter, PeerStats};
+use crate::stats::PeerStats;
 use crate::trust::Trust;
-use crate::watched::Watched;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use callbacks::CallbackListener;
-use dial::Route;
 use futures::FutureExt as _;
-use hayloft_common::env::{Accepted, Env, Listener};
+use hayloft_common::env::{Env, Listener};
 use hayloft_common::id::NodeId;
 use keeper::Keeper;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
+use peer::{Peer, State};
+use shared::{Inner, LocalHandler};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
 /// Calls that may take longer than this (polls) do not count for a peer's latency.
 const LONGEST_MEASURED: Duration = Duration::from_mins(1);
@@ -51,97 +53,10 @@ pub struct CallOptions {
     pub trace: Option<TraceContext>,
 }
 
-#[derive(Clone)]
-enum State {
-    /// Never used: nothing is being done.
-    Unused,
-    /// An attempt runs that is worth waiting for.
-    Connecting,
-    Up(Line),
-    /// Attempts go on in the background.
-    Down(RpcError),
-    /// The peer was removed.
-    Removed,
-}
-
-/// One of a peer's two connections.
-struct Slot {
-    state: Watched<State>,
-}
-
-struct Peer {
-    id: NodeId,
-    addresses: Mutex<Vec<String>>,
-    /// Of the small connection, or of the last one while there is none.
-    route: Mutex<Option<Route>>,
-    slots: [Slot; 2],
-    meter: Arc<PeerMeter>,
-    /// Wakes attempts that wait: a new address, or somebody who wants it tried now.
-    retry: Notify,
-}
-
-impl Peer {
-    fn new(id: NodeId) -> Arc<Self> {
-        let slot = || Slot { state: Watched::new(State::Unused) };
-        Arc::new(Self {
-            id,
-            addresses: Mutex::new(Vec::new()),
-            route: Mutex::new(None),
-            slots: [slot(), slot()],
-            meter: Arc::new(PeerMeter::default()),
-            retry: Notify::new(),
-        })
-    }
-
-    fn slot(&self, kind: Kind) -> &Slot {
-        match kind {
-            Kind::Small => &self.slots[0],
-            Kind::Bulk => &self.slots[1],
-        }
-    }
-
-    fn bridge(&self) -> Option<NodeId> {
-        self.route.lock().as_ref().and_then(Route::bridge)
-    }
-
-    fn retire(&self) {
-        for slot in &self.slots {
-            slot.state.set(State::Removed);
-        }
-        self.retry.notify_waiters();
-    }
-}
-
-struct LocalHandler {
-    handler: Arc<dyn Handler>,
-}
-
 /// Calls peers; cheap to clone.
 #[derive(Clone)]
 pub struct Pool {
     inner: Arc<Inner>,
-}
-
-struct Inner {
-    env: Env,
-    secure: Arc<dyn Secure>,
-    member: Member,
-    limits: Arc<Limits>,
-    peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
-    local: ArcSwapOption<LocalHandler>,
-    bridge: Arc<Bridge>,
-    /// On a storage node: hands its server the connections that it opened for callers at bridges.
-    callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
-    /// What is left of [`Limits::padding`].
-    padding: Arc<AtomicUsize>,
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        for peer in self.peers.get_mut().values() {
-            peer.retire();
-        }
-    }
 }
 
 impl Pool {
@@ -395,10 +310,5 @@ impl Inner {
             let keeper = Keeper { pool: Arc::downgrade(self), peer: peer.clone(), kind };
             self.env.spawn("rpc keeper", keeper.run());
         }
-    }
-
-    /// Whether bulk connections are made and widened before they are needed: somebody waits for what a gateway sends.
-    fn widens(&self) -> bool {
-        self.member.role == Role::Gateway && self.limits.padding > 0
     }
 }

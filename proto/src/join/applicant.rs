@@ -77,19 +77,20 @@ pub struct Applicant {
 impl Applicant {
     /// Asks the registrar about the token, at each of its addresses until one answers. It changes nothing.
     pub async fn inspect(&self) -> Result<Offer, JoinError> {
-        let mut first_error = None;
+        let mut best = None;
         for address in &self.token.addresses {
             match self.inspect_at(address).await {
                 Ok(offer) => return Ok(offer),
-                Err(error @ JoinError::Refused(_))
-                    if !matches!(error, JoinError::Refused(JoinRefusal::Unknown)) =>
-                {
-                    return Err(error);
-                }
-                Err(error) => _ = first_error.get_or_insert(error),
+                Err(error @ JoinError::Unreachable { .. }) => _ = best.get_or_insert(error),
+                // A private address may lead to another cluster's node, so the other addresses are still tried.
+                Err(
+                    error @ (JoinError::Refused(JoinRefusal::Unknown | JoinRefusal::WrongRegistrar)
+                    | JoinError::Impostor { .. }),
+                ) => best = Some(error),
+                Err(error) => return Err(error),
             }
         }
-        Err(first_error.unwrap_or(JoinRefusal::Unknown.into()))
+        Err(best.unwrap_or(JoinRefusal::Unknown.into()))
     }
 
     async fn inspect_at(&self, address: &str) -> Result<Offer, JoinError> {

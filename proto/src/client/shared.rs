@@ -1,0 +1,49 @@
+//! What a pool shares with its background tasks. They hold it weakly while they wait, so dropping the pool ends them.
+
+use super::peer::Peer;
+use crate::bridge::Bridge;
+use crate::handler::Handler;
+use crate::hello::{Member, Role};
+use crate::limits::Limits;
+use crate::secure::Secure;
+use arc_swap::ArcSwapOption;
+use hayloft_common::env::{Accepted, Env};
+use hayloft_common::id::NodeId;
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::mpsc;
+
+pub(super) struct LocalHandler {
+    pub(super) handler: Arc<dyn Handler>,
+}
+
+pub(super) struct Inner {
+    pub(super) env: Env,
+    pub(super) secure: Arc<dyn Secure>,
+    pub(super) member: Member,
+    pub(super) limits: Arc<Limits>,
+    pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    pub(super) local: ArcSwapOption<LocalHandler>,
+    pub(super) bridge: Arc<Bridge>,
+    /// On a storage node: hands its server the connections that it opened for callers at bridges.
+    pub(super) callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
+    /// What is left of [`Limits::padding`].
+    pub(super) padding: Arc<AtomicUsize>,
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        for peer in self.peers.get_mut().values() {
+            peer.retire();
+        }
+    }
+}
+
+impl Inner {
+    /// Whether bulk connections are made and widened before they are needed: somebody waits for what a gateway sends.
+    pub(super) fn widens(&self) -> bool {
+        self.member.role == Role::Gateway && self.limits.padding > 0
+    }
+}
