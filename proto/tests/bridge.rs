@@ -90,6 +90,7 @@ async fn a_node_that_is_no_bridge_still_calls_its_closed_peers() {
 async fn a_node_stays_callable_after_its_polls_have_run_out() {
     let (network, [paris, lyon, _nantes]) = three_homes(&machine("paris")).await;
     tokio::time::sleep(Duration::from_mins(11)).await;
+    network.close("late");
     let late = machine("late").start(&network, &["paris"]).await;
     within(3, "bridged", || late.pool.bridge_to(lyon.id) == Some(paris.id)).await;
 }

@@ -64,6 +64,10 @@ impl Network {
         Arc::new(Self { closed: Mutex::new(closed), ..Self::default() })
     }
 
+    pub(crate) fn close(&self, address: &str) {
+        self.closed.lock().insert(address.to_owned());
+    }
+
     pub(crate) fn open(&self, address: &str) {
         self.closed.lock().remove(address);
     }
