@@ -74,7 +74,7 @@ unpack_proxies() {
 client_tools() {
     step "tools of the client tests"
     local missing=()
-    for tool in rclone s3cmd restic npm; do
+    for tool in rclone s3cmd restic pebble npm; do
         command -v $tool >/dev/null || missing+=("$tool")
     done
     command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)

@@ -1,5 +1,6 @@
 //! `hayloft-gateway`: reads its configuration file and runs a gateway until SIGTERM or Ctrl-C.
 
+use crate::acme::Acme;
 use crate::daemon;
 use crate::http::tls::{Tls, TlsFiles};
 use clap::Parser;
@@ -43,6 +44,7 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
     if let (Some(certificate), Some(key)) = (config.s3_api.tls_cert.clone(), config.s3_api.tls_key.clone()) {
         Tls::load(&Env::real(), TlsFiles { certificate, key }).await?;
     }
+    Acme::open(&Env::real(), &config.s3_api).await?;
     match &config.identity_file {
         Some(path) if path.exists() => drop(Identity::load(path)?),
         Some(path) => {

@@ -3,6 +3,7 @@
 //! [`start`] takes the seams from the caller, so that the simulator runs the same gateway on a simulated network and
 //! clock; [`run`] gives it the operating system's and waits for the signal to stop.
 
+use crate::acme::Acme;
 use crate::admin::health::{Monitor, set_gauges};
 use crate::admin::{Access, Admin, Announcer, Domains};
 use crate::auth::{AuthConfig, PublicUrl};
@@ -227,12 +228,13 @@ pub async fn run(
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
     };
-    let tls = load_tls(config, &env, &ports.stop).await?;
+    let acme = Acme::open(&core.env, &config.s3_api).await?;
+    let tls = load_tls(config, &env, &ports.stop).await?.or(acme.as_ref().map(Acme::tls));
     let secure = tls.is_some();
     if !secure && ports.proxies.is_empty() && !is_local(&config.s3_api.api_bind_addr) {
         tracing::warn!(
             addr = config.s3_api.api_bind_addr,
-            "the S3 port has no TLS: its traffic is not encrypted. Set s3_api.tls_cert, or use a reverse proxy and list it in trusted_proxies"
+            "the S3 port has no TLS: its traffic is not encrypted. Set s3_api.acme_names or s3_api.tls_cert, or use a reverse proxy and list it in trusted_proxies"
         );
     }
     let setup = s3_config(config, IgnoredMetrics::new(&metrics)?);
@@ -274,6 +276,9 @@ pub async fn run(
     }
     let s3_addr = ports.open("s3", &config.s3_api.api_bind_addr, tls, Arc::new(s3), 0).await?;
     tracing::info!(node = %identity.id(), addr = s3_addr, tls = secure, "gateway is up");
+    if let Some(acme) = acme {
+        env.spawn("acme", acme.run(ports.stop.clone()));
+    }
     service::ready();
     if let Some(interval) = service::watchdog() {
         env.spawn("watchdog", async move {
@@ -389,8 +394,9 @@ async fn load_tls(
     let (Some(certificate), Some(key)) = (&config.s3_api.tls_cert, &config.s3_api.tls_key) else {
         return Ok(None);
     };
-    let tls = Tls::load(env, TlsFiles { certificate: certificate.clone(), key: key.clone() }).await?;
-    env.spawn("certificates", tls.clone().watch(env.clone(), CERTIFICATE_INTERVAL, stop.clone()));
+    let files = TlsFiles { certificate: certificate.clone(), key: key.clone() };
+    let tls = Tls::load(env, files.clone()).await?;
+    env.spawn("certificates", tls.clone().watch(env.clone(), files, CERTIFICATE_INTERVAL, stop.clone()));
     Ok(Some(tls))
 }
 

@@ -3,6 +3,7 @@
 //! See the README of this crate for the map of modules and the invariants they keep.
 
 pub mod access;
+pub mod acme;
 pub mod admin;
 pub mod auth;
 pub mod authorize;

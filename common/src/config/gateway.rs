@@ -1,5 +1,6 @@
 //! The file of a gateway. Keys that Garage has too keep its names and meaning.
 
+use super::acme;
 use super::check::Check;
 use super::console::{ConsoleConfig, is_of_the_web};
 use super::file::{File, parse};
@@ -9,6 +10,7 @@ use super::peer::Peer;
 use super::problem::{ConfigError, Problem};
 use super::reload::Loaded;
 use super::rpc_secret::RpcSecret;
+use super::s3_api::S3ApiConfig;
 use super::secret::{Secret, Source};
 use super::size::{de_duration, de_usize, format_duration, format_size};
 use crate::layout::ConsistencyMode;
@@ -103,60 +105,6 @@ pub enum BlockRelay {
     Never,
     /// All, wherever a copy lies in another zone.
     Always,
-}
-
-/// The S3 port.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct S3ApiConfig {
-    /// The address.
-    pub api_bind_addr: String,
-    /// The region that answers name. Signatures may name any.
-    pub s3_region: String,
-    /// Without effect, since signatures may name any region; taken so that files which have it stay valid.
-    pub extra_regions: Vec<String>,
-    /// `.s3.example.org`: a host `BUCKET.s3.example.org` names a bucket. None: only paths name buckets.
-    pub root_domain: Option<String>,
-    /// PEM file of the certificate chain; the files are read again when they change. None: plain HTTP.
-    pub tls_cert: Option<PathBuf>,
-    /// PEM file of its private key.
-    pub tls_key: Option<PathBuf>,
-    /// What clients call this port by, if a proxy in front changes that: `https://example.org/s3`. Signatures of such requests
-    /// hold, and links name it.
-    pub public_url: Option<String>,
-    /// Accept signature version 2 in presigned URLs and headers. On by default, because boto3 presigns with it for `us-east-1`.
-    pub signature_version_2: bool,
-    /// All disks of all storage nodes are encrypted: requests for encryption by the server (`AES256`) are taken.
-    pub disks_are_encrypted: bool,
-    /// What becomes of headers and parameters that mean nothing to the operation.
-    pub unknown: UnknownNames,
-}
-
-/// What becomes of what nobody knows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum UnknownNames {
-    /// As in S3.
-    #[default]
-    Ignore,
-    Refuse,
-}
-
-impl Default for S3ApiConfig {
-    fn default() -> Self {
-        Self {
-            api_bind_addr: "[::]:3900".into(),
-            s3_region: "hayloft".into(),
-            extra_regions: vec!["us-east-1".into()],
-            root_domain: None,
-            tls_cert: None,
-            tls_key: None,
-            public_url: None,
-            signature_version_2: true,
-            disks_are_encrypted: false,
-            unknown: UnknownNames::default(),
-        }
-    }
 }
 
 /// The website port. It has the S3 port's certificate.
@@ -482,6 +430,7 @@ impl GatewayConfig {
             let text = format!("`{url}` is not an HTTP(S) URL: it must start with `https://` or `http://`");
             check.fail("s3_api.public_url", text);
         }
+        acme::check(s3, check);
         match (&s3.tls_cert, &s3.tls_key) {
             (Some(_), None) => check.fail(
                 "s3_api.tls_cert",

@@ -8,6 +8,7 @@
 //!
 //! `deploy/config/*.example.toml` documents every key; a test keeps it equal to the defaults here.
 
+mod acme;
 mod check;
 mod console;
 mod data_dir;
@@ -21,6 +22,7 @@ mod peer;
 mod problem;
 mod reload;
 mod rpc_secret;
+mod s3_api;
 mod secret;
 pub mod size;
 mod storage;
@@ -30,7 +32,6 @@ pub use console::ConsoleConfig;
 pub use data_dir::{DataDir, Preallocate};
 pub use gateway::{
     BlockRelay, CacheConfig, Compression, GatewayAdmin, GatewayConfig, K2vApiConfig, LimitsConfig,
-    S3ApiConfig, UnknownNames,
 };
 pub use known::{Known, fields};
 pub use log::{LogConfig, LogFormat, TraceConfig};
@@ -38,6 +39,7 @@ pub use peer::{Peer, PeerError};
 pub use problem::{ConfigError, Problem};
 pub use reload::Loaded;
 pub use rpc_secret::{RpcSecret, RpcSecretError};
+pub use s3_api::{S3ApiConfig, UnknownNames};
 pub use secret::{EnvVars, Secret, SecretError, read_file as read_secret_file};
 pub use storage::{StorageAdmin, StorageConfig};
 pub use workers::WorkerSettings;

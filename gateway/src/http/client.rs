@@ -97,6 +97,7 @@ pub struct Client {
     idle: Arc<Idle>,
     /// `None`: the machine's authorities are trusted.
     tls: Option<Arc<ClientConfig>>,
+    trust_advice: &'static str,
 }
 
 /// Trusts the system's CA certificates.
@@ -124,12 +125,10 @@ fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
     Some(copy)
 }
 
-fn tls_failure(error: &io::Error) -> String {
+fn tls_failure(error: &io::Error, advice: &str) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(why)) => {
-            format!(
-                "its certificate is not trusted ({why}). For a store with a private or self-signed certificate, use --ca-file"
-            )
+            format!("its certificate is not trusted ({why}). {advice}")
         }
         _ => error.to_string(),
     }
@@ -150,7 +149,13 @@ fn watched(body: ResponseBody, has_progressed: Arc<AtomicBool>) -> ResponseBody 
 
 impl Client {
     pub fn new(env: Env) -> Self {
-        Self { env, idle: Arc::default(), tls: None }
+        let trust_advice = "For a store with a private or self-signed certificate, use --ca-file";
+        Self { env, idle: Arc::default(), tls: None, trust_advice }
+    }
+
+    /// Sets what the error for an untrusted server certificate tells the operator to do.
+    pub fn with_trust_advice(self, trust_advice: &'static str) -> Self {
+        Self { trust_advice, ..self }
     }
 
     /// A client that trusts these PEM certificates and no others.
@@ -216,7 +221,7 @@ impl Client {
                 let connected = TlsConnector::from(self.tls.clone().unwrap_or_else(|| TLS.clone()))
                     .connect(name, stream)
                     .await;
-                Box::new(connected.map_err(|e| tls_failure(&e))?)
+                Box::new(connected.map_err(|e| tls_failure(&e, self.trust_advice))?)
             } else {
                 stream
             };

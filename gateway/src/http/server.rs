@@ -10,7 +10,7 @@ use super::date;
 use super::io::{Active, ConnectionIo, Limits};
 use super::observe::{Endpoint, Finished, Observer};
 use super::proxies;
-use super::tls::Tls;
+use super::tls::{ACME_ALPN, Tls};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hayloft_common::env::{BoxStream, Env, Listener};
@@ -29,6 +29,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -265,6 +266,11 @@ async fn serve_connection(
         Some(tls) => {
             let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(stream);
             match tokio::time::timeout(config.header_timeout, handshake).await {
+                Ok(Ok(mut stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN) => {
+                    // The handshake was the whole validation, so a failure to close cleanly does not matter.
+                    let _ = tokio::time::timeout(CLOSE_GRACE_PERIOD, stream.shutdown()).await;
+                    return;
+                }
                 Ok(Ok(stream)) => {
                     let is_latest =
                         stream.get_ref().1.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3);

@@ -1,4 +1,4 @@
-//! TLS of the HTTP ports: certificate and key from PEM files, read again when they change.
+//! TLS of the HTTP ports: certificate and key from PEM files, read again when they change, or from the ACME client.
 //!
 //! A changed pair that can't be used is reported and the old one stays in force: a botched renewal must
 //! not take the service down.
@@ -7,7 +7,9 @@ use super::date;
 use arc_swap::ArcSwap;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
-use rustls::ServerConfig;
+use parking_lot::Mutex;
+use rustls::server::{ResolvesServerCert, WantsServerCert};
+use rustls::{ConfigBuilder, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,6 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+
+/// The ALPN protocol of a CA's validation (RFC 8737). Such a connection ends after the handshake.
+pub const ACME_ALPN: &[u8] = b"acme-tls/1";
+const HTTP_ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Why a certificate can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -37,13 +43,24 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
+/// Who renews the certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Renewal {
+    /// The operator replaces the files.
+    #[default]
+    Manual,
+    /// The gateway does. `failure` explains its latest attempt, if that failed.
+    Automatic { failure: Option<String> },
+}
+
 /// The certificate in force.
 pub struct Tls {
-    files: TlsFiles,
+    renewal: Mutex<Renewal>,
     current: ArcSwap<ServerConfig>,
     /// When the certificate ends, in seconds since the epoch.
     ends: AtomicU64,
-    fingerprint: ArcSwap<Hash>,
+    /// Of the files, if the certificate comes from files.
+    fingerprint: Mutex<Option<Hash>>,
 }
 
 impl Tls {
@@ -51,11 +68,35 @@ impl Tls {
     pub async fn load(env: &Env, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
         let Pair { config, fingerprint, ends } = read(env, &files).await?;
         Ok(Arc::new(Self {
-            files,
+            renewal: Mutex::default(),
             ends: AtomicU64::new(ends),
             current: ArcSwap::from_pointee(config),
-            fingerprint: ArcSwap::from_pointee(fingerprint),
+            fingerprint: Mutex::new(Some(fingerprint)),
         }))
+    }
+
+    /// TLS with the ACME client's certificates. A handshake fails while `resolver` has none for it.
+    pub(crate) fn automatic(resolver: Arc<dyn ResolvesServerCert>) -> Result<Arc<Self>, rustls::Error> {
+        let mut config = builder()?.with_cert_resolver(resolver);
+        config.alpn_protocols = HTTP_ALPN.into_iter().chain([ACME_ALPN]).map(Vec::from).collect();
+        Ok(Arc::new(Self {
+            renewal: Mutex::new(Renewal::Automatic { failure: None }),
+            ends: AtomicU64::new(0),
+            current: ArcSwap::from_pointee(config),
+            fingerprint: Mutex::default(),
+        }))
+    }
+
+    pub fn renewal(&self) -> Renewal {
+        self.renewal.lock().clone()
+    }
+
+    pub(crate) fn set_renewal(&self, renewal: Renewal) {
+        *self.renewal.lock() = renewal;
+    }
+
+    pub(crate) fn set_ends_secs(&self, ends: u64) {
+        self.ends.store(ends, Ordering::Relaxed);
     }
 
     /// The configuration for the next connection.
@@ -63,25 +104,30 @@ impl Tls {
         self.current.load_full()
     }
 
-    /// When the certificate ends, in seconds since the epoch; `None` if it does not say.
+    /// When the certificate ends, in seconds since the epoch; `None` if it does not say, or there is none yet.
     pub fn ends_secs(&self) -> Option<u64> {
         Some(self.ends.load(Ordering::Relaxed)).filter(|ends| *ends > 0)
     }
 
     /// Reads the files again; true if they had changed and are in force now.
-    pub async fn reload(&self, env: &Env) -> Result<bool, TlsError> {
-        let Pair { config, fingerprint, ends } = read(env, &self.files).await?;
-        if fingerprint == **self.fingerprint.load() {
+    pub async fn reload(&self, env: &Env, files: &TlsFiles) -> Result<bool, TlsError> {
+        let Pair { config, fingerprint, ends } = read(env, files).await?;
+        if self.fingerprint.lock().replace(fingerprint) == Some(fingerprint) {
             return Ok(false);
         }
         self.current.store(Arc::new(config));
-        self.ends.store(ends, Ordering::Relaxed);
-        self.fingerprint.store(Arc::new(fingerprint));
+        self.set_ends_secs(ends);
         Ok(true)
     }
 
     /// Looks at the files every `interval` until `stop`.
-    pub async fn watch(self: Arc<Self>, env: Env, interval: Duration, stop: CancellationToken) {
+    pub async fn watch(
+        self: Arc<Self>,
+        env: Env,
+        files: TlsFiles,
+        interval: Duration,
+        stop: CancellationToken,
+    ) {
         let mut last_error = String::new();
         loop {
             tokio::select! {
@@ -89,10 +135,10 @@ impl Tls {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(interval) => {}
             }
-            match self.reload(&env).await {
+            match self.reload(&env, &files).await {
                 Ok(true) => {
                     last_error.clear();
-                    tracing::info!(certificate = %self.files.certificate.display(), "TLS certificate renewed");
+                    tracing::info!(certificate = %files.certificate.display(), "TLS certificate renewed");
                 }
                 Ok(false) => last_error.clear(),
                 Err(error) => {
@@ -151,7 +197,7 @@ fn element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 }
 
 /// When a certificate ends (RFC 5280, 4.1): the second time of its fourth field, its optional version aside.
-fn end_of(certificate: &[u8]) -> Option<u64> {
+pub(crate) fn end_of(certificate: &[u8]) -> Option<u64> {
     const VERSION: u8 = 0xa0;
     const SHORT_YEAR: u8 = 0x17;
     let (_, signed, _) = element(element(certificate)?.1)?;
@@ -189,15 +235,16 @@ fn configure(files: &TlsFiles, certificate: &[u8], key: &[u8]) -> Result<ServerC
         PrivateKeyDer::from_pem_slice(key).map_err(|e| pem(&files.key, "private key", e.to_string()))?;
     let pair =
         |source| TlsError::Pair { certificate: files.certificate.clone(), key: files.key.clone(), source };
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(pair)?
-        .with_no_client_auth()
-        .with_single_cert(chain, key)
-        .map_err(pair)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let mut config = builder().and_then(|builder| builder.with_single_cert(chain, key)).map_err(pair)?;
+    config.alpn_protocols = HTTP_ALPN.map(Vec::from).into();
     Ok(config)
+}
+
+fn builder() -> Result<ConfigBuilder<ServerConfig, WantsServerCert>, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    Ok(ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth())
 }
 
 #[cfg(test)]
@@ -221,18 +268,19 @@ mod tests {
     async fn a_changed_pair_comes_into_force_and_a_broken_one_does_not() {
         let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
         let ((certificate_a, key_a), (certificate_b, key_b)) = (pair(), pair());
-        let tls = Tls::load(&env, write(&dir, &certificate_a, &key_a)).await.unwrap();
-        assert!(!tls.reload(&env).await.unwrap());
+        let files = write(&dir, &certificate_a, &key_a);
+        let tls = Tls::load(&env, files.clone()).await.unwrap();
+        assert!(!tls.reload(&env, &files).await.unwrap());
         // The year 4096.
         assert_eq!(tls.ends_secs(), Some(67_090_118_400));
         let before = tls.current();
 
         write(&dir, &certificate_b, &key_a);
-        assert!(matches!(tls.reload(&env).await, Err(TlsError::Pair { .. })));
+        assert!(matches!(tls.reload(&env, &files).await, Err(TlsError::Pair { .. })));
         assert!(Arc::ptr_eq(&before, &tls.current()));
 
         write(&dir, &certificate_b, &key_b);
-        assert!(tls.reload(&env).await.unwrap());
+        assert!(tls.reload(&env, &files).await.unwrap());
         assert!(!Arc::ptr_eq(&before, &tls.current()));
     }
 

@@ -1,5 +1,6 @@
 //! What a gateway knows about the cluster at one moment, and what follows from it for each node.
 
+use crate::http::tls::Renewal;
 use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase};
@@ -20,6 +21,7 @@ pub struct Facts {
     pub nodes: BTreeMap<NodeId, NodeFacts>,
     /// Seconds until this gateway's TLS certificate expires; negative once it has.
     pub certificate_secs_left: Option<i64>,
+    pub certificate_renewal: Renewal,
     pub stored: Option<StoredData>,
     /// The capabilities that wait for an upgrade.
     pub unavailable: Vec<UpgradeRequired>,

@@ -127,6 +127,7 @@ impl Monitor {
             mode: cluster.consistency_mode(),
             nodes: ids.into_iter().map(node).collect(),
             certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
+            certificate_renewal: self.tls.as_ref().map(|tls| tls.renewal()).unwrap_or_default(),
             stored: state.stored,
             unavailable,
         }

@@ -4,6 +4,7 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, is_writable};
+use crate::http::tls::Renewal;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::NodeState;
@@ -29,6 +30,7 @@ const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-meta
 const NODE_STATES: &str = "monitoring.md#read-the-status";
 const CLOCKS: &str = "networking.md#clocks";
 const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
+const ACME: &str = "tls.md#troubleshoot-acme";
 
 pub(super) struct Problem {
     pub(super) what: String,
@@ -49,7 +51,10 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
     all.extend(reports().flat_map(|(id, report)| disks(&facts.name(id), report)));
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
-    all.extend(facts.certificate_secs_left.and_then(certificate));
+    all.extend(match &facts.certificate_renewal {
+        Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
+        Renewal::Automatic { failure } => acme_certificate(facts.certificate_secs_left, failure.as_deref()),
+    });
     all
 }
 
@@ -183,6 +188,17 @@ fn certificate(secs_left: i64) -> Option<Problem> {
         Ok(_) => return None,
     };
     Some(problem(CERTIFICATES, what, "Renew it. The gateway reloads the files by itself."))
+}
+
+/// An early expiry alone is no problem here: the certificate may be short-lived.
+fn acme_certificate(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
+    let what = match secs_left {
+        None => "This gateway has no certificate yet, so TLS connections to it fail.",
+        Some(..0) => "The certificate of this gateway has expired.",
+        Some(_) if failure.is_some() => "The certificate of this gateway could not be renewed.",
+        Some(_) => return None,
+    };
+    Some(problem(ACME, what.to_owned(), failure.unwrap_or("The gateway is ordering one by ACME.")))
 }
 
 #[cfg(test)]

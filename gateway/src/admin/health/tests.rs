@@ -74,6 +74,7 @@ fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         mode: ConsistencyMode::Consistent,
         nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
         certificate_secs_left: None,
+        certificate_renewal: crate::http::tls::Renewal::Manual,
         stored: None,
         unavailable: Vec::new(),
     }

@@ -1,0 +1,158 @@
+//! Carries the ACME library's requests over the gateway's HTTP client.
+//!
+//! It also keeps from the library two inputs on which that panics: an invalid `newNonce` URL and a huge `Retry-After`.
+
+use super::error::{AcmeError, printable};
+use crate::http::body::ResponseBody;
+use crate::http::client::{Client, Remote, read_all};
+use crate::http::date;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use hayloft_common::config::S3ApiConfig;
+use hayloft_common::env::Env;
+use http::uri::Scheme;
+use http::{Method, Request, StatusCode, Uri, header};
+use http_body_util::BodyExt as _;
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+
+const MAX_RESPONSE: usize = 1 << 20;
+const TRUST_ADVICE: &str = "For a private CA, set `s3_api.acme_ca_file`";
+
+#[derive(Clone)]
+pub(super) struct Transport {
+    env: Env,
+    client: Client,
+    /// From the latest response. The library does not pass it on with errors.
+    retry_after: Arc<Mutex<Option<Duration>>>,
+}
+
+impl Transport {
+    pub(super) async fn open(env: &Env, config: &S3ApiConfig) -> Result<Self, AcmeError> {
+        if config.acme_directory.parse().ok().as_ref().and_then(locate).is_none() {
+            let reason = format!("{:?} is not a valid HTTPS URL", config.acme_directory);
+            return Err(AcmeError::Config { key: "acme_directory", reason });
+        }
+        let client = match config.acme_ca_file.clone() {
+            None => Client::new(env.clone()),
+            Some(path) => {
+                let invalid = |reason| AcmeError::Config { key: "acme_ca_file", reason };
+                let read = move || {
+                    std::fs::read_to_string(&path)
+                        .map_err(|error| format!("cannot read {}: {error}", path.display()))
+                };
+                let pem = env.run_blocking(read).await?.map_err(invalid)?;
+                Client::trusting(env.clone(), &pem).map_err(|error| invalid(error.to_string()))?
+            }
+        };
+        Ok(Self {
+            env: env.clone(),
+            client: client.with_trust_advice(TRUST_ADVICE),
+            retry_after: Arc::default(),
+        })
+    }
+
+    /// How long the latest response asked the client to wait.
+    pub(super) fn take_retry_after(&self) -> Option<Duration> {
+        self.retry_after.lock().take()
+    }
+
+    async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, AcmeError> {
+        *self.retry_after.lock() = None;
+        let (mut head, body) = request.into_parts();
+        let url = printable(&head.uri.to_string());
+        let (remote, path) =
+            locate(&head.uri).ok_or_else(|| AcmeError::Protocol(format!("{url} is not an HTTPS URL")))?;
+        head.uri = path;
+        // Every other resource is read with POST.
+        let is_directory = head.method == Method::GET;
+        let Ok(body) = body.collect().await;
+        let body = if head.method == Method::POST {
+            ResponseBody::Full(body.to_bytes())
+        } else {
+            ResponseBody::Empty
+        };
+        let response = self.client.send(&remote, Request::from_parts(head, body)).await;
+        let response = response.map_err(|error| AcmeError::Unavailable(printable(&error.to_string())))?;
+        let (mut parts, body) = response.into_parts();
+        let retry_after = parts.headers.remove(header::RETRY_AFTER);
+        *self.retry_after.lock() = retry_after
+            .and_then(|value| parse_retry_after(value.to_str().ok()?, self.env.wall_millis() / 1000));
+        let body = read_all(body, MAX_RESPONSE).await;
+        let body = body.map_err(|error| AcmeError::Unavailable(format!("cannot read {url}: {error}")))?;
+        check_response(&url, is_directory, parts.status, &body)?;
+        Ok(BytesResponse { parts, body: Box::new(Bytes::from(body)) })
+    }
+}
+
+impl HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
+        let this = self.clone();
+        Box::pin(
+            async move { this.send(request).await.map_err(|error| instant_acme::Error::Other(error.into())) },
+        )
+    }
+}
+
+/// Splits an HTTPS URL into server and path.
+fn locate(url: &Uri) -> Option<(Remote, Uri)> {
+    let authority = url.authority().filter(|_| url.scheme() == Some(&Scheme::HTTPS))?;
+    Some((Remote::parse(&format!("https://{authority}"))?, url.path_and_query()?.clone().into()))
+}
+
+fn parse_retry_after(value: &str, now_secs: u64) -> Option<Duration> {
+    let until_date = || Some(date::parse_http(value)?.saturating_sub(now_secs));
+    value.trim().parse().ok().or_else(until_date).map(Duration::from_secs)
+}
+
+/// Explains the responses that the library would report only as invalid JSON, such as a load balancer's error page.
+fn check_response(url: &str, is_directory: bool, status: StatusCode, body: &[u8]) -> Result<(), AcmeError> {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    if status.is_success() {
+        if is_directory && json["newNonce"].as_str().is_none_or(|url| url.parse::<Uri>().is_err()) {
+            return Err(AcmeError::Protocol(format!("{url} is not an ACME directory")));
+        }
+        return Ok(());
+    }
+    if status.is_client_error() && !is_directory && json["type"].is_string() {
+        return Ok(());
+    }
+    let detail = json["detail"].as_str().map(|detail| format!(": {}", printable(detail)));
+    let text = format!("{url} returned {status}{}", detail.unwrap_or_default());
+    Err(match status {
+        StatusCode::TOO_MANY_REQUESTS => AcmeError::RateLimited(text),
+        _ if status.is_server_error() => AcmeError::Unavailable(text),
+        _ => AcmeError::Protocol(text),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_https_urls_are_followed() {
+        let located =
+            |url: &str| locate(&url.parse().unwrap()).map(|(remote, path)| format!("{} {path}", remote.host));
+        assert_eq!(located("https://ca.example:14000/dir/?a=b").unwrap(), "ca.example:14000 /dir/?a=b");
+        assert_eq!(located("https://ca.example").unwrap(), "ca.example /");
+        for url in ["http://ca.example/dir", "/dir", "https://user@ca.example/dir"] {
+            assert_eq!(located(url), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let secs = |value| parse_retry_after(value, 86_400).map(|wait| wait.as_secs());
+        assert_eq!(secs("120"), Some(120));
+        assert_eq!(secs("Fri, 02 Jan 1970 01:00:00 GMT"), Some(3600));
+        assert_eq!(secs("Thu, 01 Jan 1970 01:00:00 GMT"), Some(0));
+        assert_eq!(secs("soon"), None);
+    }
+}
