@@ -231,11 +231,8 @@ pub async fn run(
     let acme = Acme::open(&core.env, &config.s3_api).await?;
     let tls = load_tls(config, &env, &ports.stop).await?.or(acme.as_ref().map(Acme::tls));
     let secure = tls.is_some();
-    if !secure && ports.proxies.is_empty() && !is_local(&config.s3_api.api_bind_addr) {
-        tracing::warn!(
-            addr = config.s3_api.api_bind_addr,
-            "the S3 port has no TLS: its traffic is not encrypted. Set s3_api.acme_names or s3_api.tls_cert, or use a reverse proxy and list it in trusted_proxies"
-        );
+    if !secure {
+        warn_of_plain_http(config);
     }
     let setup = s3_config(config, IgnoredMetrics::new(&metrics)?);
     let auth = setup.auth.clone();
@@ -347,6 +344,15 @@ async fn operator_ports(
         }
     });
     Ok(())
+}
+
+fn warn_of_plain_http(config: &GatewayConfig) {
+    if config.trusted_proxies().is_empty() && !is_local(&config.s3_api.api_bind_addr) {
+        tracing::warn!(
+            addr = config.s3_api.api_bind_addr,
+            "the S3 port has no TLS: its traffic is not encrypted. Set s3_api.acme_names or s3_api.tls_cert, or use a reverse proxy and list it in trusted_proxies"
+        );
+    }
 }
 
 /// Whether only this machine can connect.

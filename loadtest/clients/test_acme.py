@@ -263,6 +263,7 @@ def mock_ca(ca_file: pathlib.Path, replies: dict[str, Reply]) -> Iterator[tuple[
             "/dir": (200, {}, {name: f"{base}/{name}" for name in ("newNonce", "newAccount", "newOrder")}),
             "/newNonce": (200, {}, {}),
             "/newAccount": (201, {"location": f"{base}/account"}, {"status": "valid"}),
+            "/account": (200, {}, {"status": "valid"}),
             "/newOrder": (201, {"location": f"{base}/order"}, order),
             "/order": (200, {}, order),
             "/authorization": (
@@ -376,7 +377,7 @@ def test_a_failed_validation_is_explained_and_not_retried_soon(gateway: Gateway,
     gateway.port = free_port()
     pebble.start()
     gateway.start()
-    status = gateway.wait_for_failure(f"could not validate {NAME}", "(connection)", "port 443")
+    status = gateway.wait_for_failure(f"could not validate {NAME}", f"127.0.0.1:{pebble.validation_port}", "port 443")
     assert "no certificate yet" in status and seconds_to_next_attempt(status) > 180 and pebble.orders() == 1
     with pytest.raises(ssl.SSLError):
         gateway.connect(None)

@@ -9,6 +9,10 @@ const MAX_NAMES: usize = 100;
 
 pub(super) fn check(s3: &S3ApiConfig, check: &mut Check<'_>) {
     const NAMES: &str = "s3_api.acme_names";
+    check.path("s3_api.acme_state_dir", &s3.acme_state_dir);
+    if let Some(file) = &s3.acme_ca_file {
+        check.path("s3_api.acme_ca_file", file);
+    }
     let names = &s3.acme_names;
     if names.is_empty() {
         return;
@@ -54,10 +58,6 @@ pub(super) fn check(s3: &S3ApiConfig, check: &mut Check<'_>) {
             "s3_api.acme_state_dir",
             format!("the path is empty: remove the key to use {DEFAULT_ACME_STATE_DIR}"),
         );
-    }
-    check.path("s3_api.acme_state_dir", &s3.acme_state_dir);
-    if let Some(file) = &s3.acme_ca_file {
-        check.path("s3_api.acme_ca_file", file);
     }
 }
 

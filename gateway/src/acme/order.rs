@@ -110,7 +110,7 @@ impl<'a> Attempt<'a> {
         let status = order.refresh().await?.status;
         match status {
             OrderStatus::Pending => {
-                answer_challenges(order, &self.setup.resolver, &mut self.answered).await?
+                answer_challenges(order, &self.setup.resolver, &mut self.answered).await?;
             }
             OrderStatus::Ready => {
                 let mut params = CertificateParams::new(Vec::from_iter(self.setup.subject.names.clone()))?;
