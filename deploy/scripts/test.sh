@@ -9,6 +9,7 @@
 #   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
 #   deploy/scripts/test.sh simulator  more seeds of the simulator, which `all` leaves out, as it does the following
 #   deploy/scripts/test.sh packages   builds the Debian package, installs it on this machine, uses and removes it
+#   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
 #   deploy/scripts/test.sh upgrade    builds releases 0.1 and 0.2; upgrades a cluster under load from each, and back
@@ -57,6 +58,11 @@ make_venv() {
     [ -x .venv/bin/python ] || $python -m venv .venv
 }
 
+python_tools() {
+    make_venv
+    .venv/bin/pip install --quiet --disable-pip-version-check -r loadtest/clients/requirements.txt
+}
+
 # nginx and Caddy, for the manual's examples. Debian's packages are only unpacked, because installing them starts servers on port 80.
 unpack_proxies() {
     local tool
@@ -88,8 +94,7 @@ client_tools() {
         fi
     fi
     unpack_proxies
-    make_venv
-    .venv/bin/pip install --quiet --disable-pip-version-check -r loadtest/clients/requirements.txt
+    python_tools
     .venv/bin/ruff check --no-cache
     .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py
     # The console's scripts are served as they are; only their checks need anything installed.
@@ -201,7 +206,19 @@ simulator)
     step "simulator"
     cargo test "${cargo_options[@]}" --test all -- --ignored sim_seeds
     ;;
-packages) deploy/scripts/package.sh --quick; client_tools; step "package"; .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package ;;
+packages)
+    deploy/scripts/package.sh --quick
+    client_tools
+    step "package"
+    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore deploy/package/test_arm64.py
+    ;;
+arm64)
+    step "package for arm64"
+    # Without the settings for test builds: this is the package that people install.
+    env -u RUSTC_WORKSPACE_WRAPPER -u AWS_LC_SYS_NO_JITTER_ENTROPY deploy/scripts/package.sh --arch arm64
+    python_tools
+    .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package/test_arm64.py "$@"
+    ;;
 rust-sdk)
     build
     step "the Rust SDK of AWS"
@@ -247,5 +264,5 @@ dependencies)
     # It finds `.deny.toml` by itself; where `--config` must stand differs between its versions.
     cargo deny check "${@:-all}"
     ;;
-*) echo "usage: $0 [all|rust|clients|reference|simulator|packages|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
+*) echo "usage: $0 [all|rust|clients|reference|simulator|packages|arm64|rust-sdk|processes|upgrade|apps|moving|charts|dependencies]" >&2; exit 2 ;;
 esac
