@@ -13,6 +13,7 @@ pub mod drill;
 pub mod http;
 pub mod k2v;
 pub mod lock;
+pub mod recovery_key;
 pub mod rotate_secret;
 pub mod s3;
 pub mod sigv4;

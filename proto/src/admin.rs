@@ -13,6 +13,7 @@ pub mod openapi;
 mod operate;
 mod origin;
 mod overview;
+mod roster;
 mod statistics;
 mod token;
 
@@ -25,6 +26,7 @@ pub use object::*;
 pub use operate::*;
 pub use origin::*;
 pub use overview::*;
+pub use roster::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use statistics::*;
@@ -64,6 +66,10 @@ endpoints! {
     GetClusterTraffic GET,
     ConnectClusterNodes POST,
     ForgetClusterNode POST,
+    GetRoster GET,
+    ImportRoster POST,
+    CreateInvitation POST,
+    RemoveMachine POST,
     GetClusterLayout GET,
     GetClusterLayoutHistory GET,
     UpdateClusterLayout POST,
@@ -159,6 +165,12 @@ pub struct ClusterStatus {
     pub layout_version: u64,
     /// Every node that is known or has a role, in order of id.
     pub nodes: Vec<Node>,
+    /// *Extension*: the open connections that are not dialled directly.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<BridgedRoute>,
+    /// *Extension*: what is due after machines have joined or were removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub next_steps: Vec<NextStep>,
 }
 
 /// A storage node.
@@ -199,6 +211,25 @@ pub struct Node {
     /// *Extension*: the disks with its blocks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
+    /// *Extension*: the name of its machine in the roster. Show it instead of `hostname`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// *Extension*: it only bridges connections, and can have no role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub bridge_only: bool,
+    /// *Extension*: its machine was removed from the roster, but it still has a role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
+    /// *Extension*: the role that is staged for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged_role: Option<NodeRole>,
+}
+
+impl Node {
+    /// Its machine's name, or else its host name.
+    pub fn name(&self) -> Option<&str> {
+        self.machine.as_deref().or(self.hostname.as_deref())
+    }
 }
 
 /// A disk of a storage node.

@@ -25,7 +25,7 @@ pub struct ClusterLayout {
     pub staged_role_changes: Vec<RoleChange>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged_parameters: Option<LayoutParameters>,
-    /// *Extension*: host names of the nodes with a role or a staged change.
+    /// *Extension*: machine names, or else host names, of the nodes with a role or a staged change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hostnames: BTreeMap<NodeId, String>,
     /// *Extension*: what looks like a mistake in this layout with its staged changes.

@@ -1,5 +1,6 @@
 //! JSON of GetClusterTopology and GetClusterTraffic (*extensions*).
 
+use super::BridgedRoute;
 use hayloft_common::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,9 @@ pub struct ClusterTopology {
     pub gateways: Vec<GatewayStatus>,
     /// One for each pair of zones in the layout.
     pub links: Vec<ZoneLink>,
+    /// The open connections that are not dialled directly.
+    #[serde(default)]
+    pub routes: Vec<BridgedRoute>,
 }
 
 /// A gateway.
@@ -21,6 +25,9 @@ pub struct GatewayStatus {
     pub id: NodeId,
     /// For a gateway before 0.3, possibly its IP address.
     pub hostname: String,
+    /// The name of its machine in the roster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// `null` if none is configured, and before 0.3.
     pub zone: Option<String>,
     /// `null` before 0.3.
@@ -44,6 +51,9 @@ pub struct ZoneLink {
     pub is_up: Option<bool>,
     /// The shortest smoothed round-trip time among them; `null` if none was measured.
     pub rtt_ms: Option<f64>,
+    /// The bridges that carry them; empty if any open connection needs no third node.
+    #[serde(default)]
+    pub via: Vec<NodeId>,
 }
 
 /// Response of GetClusterTraffic (*extension*): S3, K2V and website requests of the last hour. The history is kept in memory.

@@ -51,7 +51,7 @@ const BEFORE: Parameter = optional("before", "string", "The `next` of the previo
 const NODE: Parameter = optional(
     "node",
     "string",
-    "A node's ID or its start, a host name, `self` for the nearest node, or `*` (the default) for all.",
+    "A node's ID or its start, a machine or host name, `self` for the nearest node, or `*` (the default) for all.",
 );
 
 pub(super) struct Operation {
@@ -119,6 +119,24 @@ impl Operation {
                 Self::new::<api::EventList>("Cluster", "List incidents and administrative changes")
                     .query(&[EVENT_LIMIT, BEFORE])
             }
+            E::GetRoster => {
+                Self::new::<api::RosterInfo>("Machines", "List the machines and the open invitations")
+            }
+            E::ImportRoster => Self::new::<api::RosterDelivery>(
+                "Machines",
+                "Merge a roster that was signed with the recovery key; needs the scope `*`",
+            )
+            .body::<api::ImportRoster>(),
+            E::CreateInvitation => Self::new::<api::CreatedInvitation>(
+                "Machines",
+                "Create a token with which one machine can join; needs the scope `*`",
+            )
+            .body::<api::CreateInvitation>(),
+            E::RemoveMachine => Self::new::<api::RemovedMachine>(
+                "Machines",
+                "Cut a machine off and stage the removal of its role, or cancel an invitation",
+            )
+            .body::<api::RemoveMachine>(),
             E::GetClusterLayout => {
                 Self::new::<api::ClusterLayout>("Layout", "Get the newest layout and the staged changes")
             }

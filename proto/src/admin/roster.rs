@@ -1,0 +1,211 @@
+//! JSON of GetRoster, ImportRoster, CreateInvitation and RemoveMachine (*extensions*).
+//!
+//! The recovery key never reaches a gateway. A change that needs it is checked with `dryRun`, signed by the caller, and sent as
+//! an encoded roster.
+
+use hayloft_common::id::{ClusterId, NodeId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Response of GetRoster. It contains no secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RosterInfo {
+    /// The encoded roster in standard base 64; `null` in a cluster that has only `rpc_secret`.
+    pub roster: Option<String>,
+    #[schemars(with = "String")]
+    pub cluster_id: ClusterId,
+    /// Whether `rpc_secret` is no longer accepted. Machines can be invited only then.
+    pub secret_retired: bool,
+    /// The key of the gateway that answers.
+    pub gateway_id: NodeId,
+    /// In order of name. A removed machine is listed for as long as it has a role in the layout.
+    pub machines: Vec<Machine>,
+    /// Those that are neither used nor cancelled, in order of name.
+    pub invitations: Vec<OpenInvitation>,
+    /// The node that a new invitation would name; `null` if no connected node has an address.
+    pub registrar: Option<RegistrarInfo>,
+    /// The known nodes and running gateways that are not in the roster. Retiring the secret would cut them off.
+    pub using_secret: Vec<SecretUser>,
+}
+
+/// A machine in the roster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Machine {
+    pub name: String,
+    pub zone: String,
+    /// The key of its storage node or bridge.
+    pub node: Option<NodeId>,
+    /// The key of its gateway.
+    pub gateway: Option<NodeId>,
+    /// Its node only bridges connections, and can have no role in the layout.
+    pub bridge_only: bool,
+    pub removed: bool,
+    /// Whether all its daemons are known to be running.
+    pub is_up: bool,
+}
+
+/// An invitation that no machine has used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OpenInvitation {
+    /// The public half of the token's key.
+    pub id: NodeId,
+    pub name: String,
+    pub zone: String,
+    pub gateway: bool,
+    pub bridge_only: bool,
+    pub expires: String,
+    pub expired: bool,
+}
+
+/// The storage node that an invited machine contacts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RegistrarInfo {
+    pub id: NodeId,
+    pub name: String,
+    /// `host:port`, the best first.
+    pub addresses: Vec<String>,
+}
+
+/// A daemon that connects with `rpc_secret`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecretUser {
+    pub id: NodeId,
+    pub hostname: String,
+    pub is_gateway: bool,
+}
+
+/// Request of ImportRoster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImportRoster {
+    /// An encoded roster, or a part of one, in standard base 64. It is merged into the cluster's.
+    pub roster: String,
+}
+
+/// Response of ImportRoster: which storage nodes have saved the roster. The others get it by gossip when they return.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RosterDelivery {
+    pub confirmed: Vec<NodeId>,
+    pub unconfirmed: Vec<UnconfirmedNode>,
+}
+
+/// A storage node that has not confirmed a change of the roster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UnconfirmedNode {
+    pub id: NodeId,
+    pub name: String,
+    pub error: String,
+}
+
+/// Request of CreateInvitation. It cancels earlier unused invitations of the same name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CreateInvitation {
+    /// Up to 63 letters, digits, hyphens, underscores and dots; it starts with a letter or digit.
+    pub name: String,
+    /// The default is the name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// The machine only bridges connections, and stores no data.
+    #[serde(default)]
+    pub bridge_only: bool,
+    /// The machine may run a gateway. Only the recovery key can sign that, so it is accepted only with `dryRun`.
+    #[serde(default)]
+    pub gateway: bool,
+    /// The default is one day, and the maximum 30 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_in_secs: Option<u64>,
+    /// Up to four `host:port` at which the machine reaches the registrar, instead of those that the registrar announces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
+    /// Check the request and describe the invitation, without creating it.
+    #[serde(default)]
+    pub dry_run: bool,
+}
+
+/// Response of CreateInvitation.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CreatedInvitation {
+    /// As in GetRoster; `null` in a dry run.
+    pub id: Option<NodeId>,
+    /// The secret for `hayloft join`. It is returned only here; `null` in a dry run.
+    pub token: Option<String>,
+    pub name: String,
+    pub zone: String,
+    pub gateway: bool,
+    pub bridge_only: bool,
+    pub expires: String,
+    pub registrar: RegistrarInfo,
+    /// The earlier invitations of this name, which it cancels.
+    pub replaces: Vec<NodeId>,
+    /// It grants a gateway, or cancels an invitation that does.
+    pub needs_recovery_key: bool,
+    /// Such as that the registrar has only a private address.
+    pub warnings: Vec<String>,
+}
+
+impl std::fmt::Debug for CreatedInvitation {
+    /// Without the token.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CreatedInvitation").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Request of RemoveMachine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RemoveMachine {
+    /// The name of a machine or an unused invitation, or at least 8 digits of one of its keys.
+    pub name: String,
+    /// Remove it despite `risks`. Otherwise they are refused with 409 `RemovalUnsafe`.
+    #[serde(default)]
+    pub force: bool,
+    /// Describe the removal and its risks, without changing anything.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// If `needsRecoveryKey`: a roster in standard base 64 in which the recovery key has revoked `keys`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<String>,
+}
+
+/// Response of RemoveMachine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RemovedMachine {
+    pub name: String,
+    /// It is an invitation, which is cancelled.
+    pub is_invitation: bool,
+    /// The keys that this call revokes; none if the removal is repeated.
+    pub keys: Vec<NodeId>,
+    /// One of them is a gateway's or invites a gateway, or the gateway that answers is not in the roster.
+    pub needs_recovery_key: bool,
+    /// What cutting the machine off now would break, each with what to do instead.
+    pub risks: Vec<String>,
+    /// Empty in a dry run.
+    pub delivery: RosterDelivery,
+    /// What finishes the removal, in order.
+    pub next_steps: Vec<NextStep>,
+}
+
+/// Something for the operator to do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NextStep {
+    /// What and why, in a sentence or two.
+    pub text: String,
+    /// Command lines, in order; there may be none.
+    pub commands: Vec<String>,
+}
+
+/// A connection that is not dialled directly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BridgedRoute {
+    /// A storage node; `null` for the gateway that answers.
+    pub from: Option<NodeId>,
+    pub to: NodeId,
+    /// The bridge. If it is `from`, then `to` opens the connection on request, and no third node is involved.
+    pub via: NodeId,
+}
