@@ -43,6 +43,11 @@ impl StagedChanges {
         Crdt::merge(&mut self.roles, &LwwMap::from([(node, Lww::new(stamp, change))]));
     }
 
+    /// Withdraws what is staged for `node`. Ignored if something newer is known.
+    pub fn withdraw_role(&mut self, node: NodeId, stamp: Stamp) {
+        Crdt::merge(&mut self.roles, &LwwMap::from([(node, Lww::new(stamp, Change::Nothing))]));
+    }
+
     /// Stages parameters. Ignored if something newer is known.
     pub fn stage_parameters(&mut self, parameters: Parameters, stamp: Stamp) {
         self.parameters.merge(&Lww::new(stamp, Some(parameters)));

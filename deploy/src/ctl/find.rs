@@ -6,7 +6,7 @@
 use super::table::shown;
 use crate::client::{Client, ClientError, read};
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{BucketInfo, ClusterLayout, ClusterStatus, Endpoint, KeyInfo, RoleChange};
+use hayloft_proto::admin::{BucketInfo, ClusterLayout, ClusterStatus, Endpoint, KeyInfo, Node, RoleChange};
 use serde_json::Value;
 
 /// The shortest id prefix that is unlikely to be a word or a typo.
@@ -51,11 +51,8 @@ pub(super) fn bucket_label(bucket: &BucketInfo) -> String {
 }
 
 pub(super) fn node_label(id: NodeId, status: &ClusterStatus) -> String {
-    label(&id.short(), hostname(id, status).as_slice())
-}
-
-fn hostname(id: NodeId, status: &ClusterStatus) -> Option<String> {
-    status.nodes.iter().find(|node| node.id == id)?.hostname.clone()
+    let name = status.nodes.iter().find(|node| node.id == id).and_then(Node::name);
+    label(&id.short(), name.map(str::to_owned).as_slice())
 }
 
 /// Refuses a short id prefix for a node that is changed at once, without a staged change to review.
@@ -66,8 +63,12 @@ pub(super) async fn require_exact_node(client: &Client, text: &str) -> anyhow::R
     }
     let (layout, status) = known_nodes(client).await?;
     let id = find_node(text, &layout, &status)?;
-    let hostname = hostname(id, &status).map(|name| name.to_ascii_lowercase());
-    require_exact("node", &text.to_ascii_lowercase(), &id.to_string(), hostname.as_slice())
+    let node = status.nodes.iter().filter(|node| node.id == id);
+    let names: Vec<String> = node
+        .flat_map(|node| node.machine.iter().chain(&node.hostname))
+        .map(|name| name.to_ascii_lowercase())
+        .collect();
+    require_exact("node", &text.to_ascii_lowercase(), &id.to_string(), &names)
 }
 
 pub(super) async fn get_layout(client: &Client) -> anyhow::Result<(Value, ClusterLayout)> {
@@ -103,18 +104,20 @@ fn resolve_node(prefix: &str, known: &[NodeId]) -> anyhow::Result<NodeId> {
     }
 }
 
-/// The node of that hostname, id or beginning of an id.
+/// The node of that machine name, or else of that host name, id or beginning of an id.
 pub(super) fn find_node(
     text: &str,
     layout: &ClusterLayout,
     status: &ClusterStatus,
 ) -> anyhow::Result<NodeId> {
-    let named: Vec<NodeId> = status
-        .nodes
-        .iter()
-        .filter(|node| node.hostname.as_deref().is_some_and(|name| name.eq_ignore_ascii_case(text)))
-        .map(|node| node.id)
-        .collect();
+    let by = |name: fn(&Node) -> Option<&str>| -> Vec<NodeId> {
+        let is_named = |node: &&Node| name(node).is_some_and(|name| name.eq_ignore_ascii_case(text));
+        status.nodes.iter().filter(is_named).map(|node| node.id).collect()
+    };
+    let mut named = by(|node| node.machine.as_deref());
+    if named.is_empty() {
+        named = by(|node| node.hostname.as_deref());
+    }
     match named.as_slice() {
         [id] => return Ok(*id),
         [] => {}

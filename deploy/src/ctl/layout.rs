@@ -7,6 +7,7 @@ use super::layout_text::{has_staged, lines, show_current, show_preview, show_sta
 use super::progress;
 use super::report::Report;
 use crate::client::{Client, read};
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
@@ -14,6 +15,7 @@ use hayloft_proto::admin::{
     SkipDeadNodes, SkippedDeadNodes, UpdateClusterLayout, ZoneRedundancy,
 };
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Commands about the layout.
@@ -26,7 +28,7 @@ pub enum LayoutCommand {
     Assign(Assign),
     /// Stage the removal of nodes: their data moves to other nodes when the change is applied
     Remove {
-        /// Host names or ids of nodes, or unique id prefixes
+        /// Machine names, host names or ids of nodes, or unique id prefixes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
@@ -37,9 +39,12 @@ pub enum LayoutCommand {
     /// Apply the staged changes: data moves while reads and writes continue. Queued if another change is in progress
     Apply {
         /// Version of the new layout, as printed by `hayloft layout show`; it guards against concurrent changes.
-        /// Without it, the command only shows a preview
+        /// Without it or --copies, the command only shows a preview
         #[arg(long, value_name = "N")]
         version: Option<u64>,
+        /// Number of copies to keep: 1, 2, 3 or 5. It is applied together with all staged changes
+        #[arg(long, value_name = "N")]
+        copies: Option<usize>,
     },
     /// Discard the staged changes. To undo an applied change, stage and apply the previous roles
     Revert {
@@ -70,7 +75,7 @@ pub enum LayoutCommand {
 /// A role for nodes.
 #[derive(Args, Debug)]
 pub struct Assign {
-    /// Host names or ids of nodes, or unique id prefixes
+    /// Machine names, host names or ids of nodes, or unique id prefixes
     #[arg(required = true, value_name = "NODE")]
     nodes: Vec<String>,
     /// Zone (site) of the nodes: a group of nodes that may fail together
@@ -134,8 +139,11 @@ pub(super) async fn run(client: &Client, command: &LayoutCommand) -> anyhow::Res
             staged(client, &UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) }).await
         }
         LayoutCommand::Show => show_all(client).await,
-        LayoutCommand::Apply { version: Some(version) } => apply(client, *version).await,
-        LayoutCommand::Apply { version: None } => preview_only(client).await,
+        LayoutCommand::Apply { version, copies: Some(copies) } => {
+            apply_copies(client, *copies, *version).await
+        }
+        LayoutCommand::Apply { version: Some(version), copies: None } => apply(client, *version).await,
+        LayoutCommand::Apply { version: None, copies: None } => preview_only(client).await,
         LayoutCommand::Revert { yes } => {
             confirm(*yes, "discard all staged changes")?;
             let json = client.post(Endpoint::RevertClusterLayout, &[], &json!({})).await?;
@@ -217,6 +225,39 @@ pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> any
         + &show_warnings(&layout.warnings)
         + "\nNothing is applied yet: see `hayloft layout show`, then `hayloft layout apply`.\n";
     Ok(Report::new(json, text))
+}
+
+/// Stages the replication factor and applies. What can be checked is checked first, so that a refusal leaves nothing staged.
+async fn apply_copies(client: &Client, copies: usize, version: Option<u64>) -> anyhow::Result<Report> {
+    let (json, layout) = get_layout(client).await?;
+    let next = layout.version.saturating_add(1);
+    if let Some(version) = version.filter(|version| *version != next) {
+        anyhow::bail!(
+            "version {version} cannot be applied: the next version is {next}; review it with `hayloft layout show`"
+        );
+    }
+    if layout.version > 0 && !has_staged(&layout) && layout.parameters.replication_factor == Some(copies) {
+        let text = format!(
+            "Nothing to apply: no changes are staged, and version {} already has that number of copies.\n",
+            layout.version
+        );
+        return Ok(Report::new(json, text));
+    }
+    let ids: BTreeSet<NodeId> = layout
+        .roles
+        .iter()
+        .map(|node| node.id)
+        .chain(layout.staged_role_changes.iter().map(RoleChange::id))
+        .collect();
+    let nodes = ids.into_iter().filter(|id| role_of(&layout, *id).is_some()).count();
+    anyhow::ensure!(
+        nodes >= copies,
+        "{copies} copies need {copies} storage nodes, but the layout would have {nodes}: add machines, or keep fewer copies"
+    );
+    let parameters = LayoutParameters { replication_factor: Some(copies), ..LayoutParameters::default() };
+    let update = UpdateClusterLayout { roles: Vec::new(), parameters: Some(parameters) };
+    client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
+    apply(client, next).await.context("the number of copies is staged, but the layout was not applied")
 }
 
 async fn preview(client: &Client) -> anyhow::Result<(Value, LayoutPreview)> {

@@ -17,13 +17,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Options of `hayloft layout init`.
 #[derive(Args, Debug)]
 pub struct InitOptions {
-    /// Number of storage nodes to wait for. Every node that is up gets a role
+    /// Number of storage nodes to wait for. Every node that is up gets a role; bridges do not count
     #[arg(long, value_name = "N")]
     nodes: usize,
     /// Capacity of each node, such as 500G or 2TiB [default: the free space on its data disks]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
-    /// Zone for all nodes [default: one zone per node, named after its host]
+    /// Zone for all nodes [default: one zone per node, named after its machine or host]
     #[arg(short, long)]
     zone: Option<String>,
     /// Number of copies: 1, 2, 3 or 5 [default: 3, or the number of nodes if fewer]
@@ -66,7 +66,7 @@ async fn status(client: &Client) -> Result<ClusterStatus, ClientError> {
 }
 
 fn up(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
-    status.nodes.iter().filter(|node| node.is_up)
+    status.nodes.iter().filter(|node| node.is_up && !node.bridge_only)
 }
 
 fn update<'a>(
@@ -75,11 +75,16 @@ fn update<'a>(
 ) -> anyhow::Result<UpdateClusterLayout> {
     let roles: Vec<RoleChange> = nodes
         .map(|node| {
-            let own = node.hostname.clone().unwrap_or_else(|| node.id.to_string()[..16].to_owned());
-            let capacity = options.capacity.or_else(|| capacity_of_disks(node));
+            let own = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
+            // A machine that has joined brings its zone and capacity.
+            let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
+            let capacity = options
+                .capacity
+                .or(joined.and_then(|role| role.capacity))
+                .or_else(|| capacity_of_disks(node));
             let capacity = capacity
                 .with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
-            let zone = options.zone.clone().unwrap_or(own);
+            let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(own);
             Ok(RoleChange::Assign {
                 id: node.id,
                 role: NodeRole { zone, capacity: Some(capacity), tags: vec![] },

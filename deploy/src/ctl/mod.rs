@@ -13,6 +13,7 @@ mod key;
 mod layout;
 mod layout_init;
 mod layout_text;
+mod machines;
 mod node;
 mod operate;
 mod origin;
@@ -134,6 +135,16 @@ pub enum Command {
     Health(Health),
     /// Show what happened in the last 30 days, and who changed what
     Events(events::EventOptions),
+    /// Invite a machine: print the command with which it joins the cluster
+    #[command(
+        after_help = "Examples:\n  hayloft invite lyon\n  hayloft invite nice --gateway\n  hayloft invite vps --bridge"
+    )]
+    Invite(machines::Invite),
+    /// Cut a machine off from the cluster for good, or cancel an unused invitation
+    #[command(after_help = "Example:\n  hayloft remove lyon --yes")]
+    Remove(machines::Remove),
+    /// List the machines of the cluster and the open invitations
+    Machines,
     /// Manage the cluster layout: zones, capacities and the replication factor
     #[command(
         subcommand,
@@ -195,6 +206,9 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         Command::Status => status::run(client).await,
         Command::Health(options) => health(client, options).await,
         Command::Events(options) => events::run(client, options).await,
+        Command::Invite(options) => machines::invite(client, options).await,
+        Command::Remove(options) => machines::remove(client, options).await,
+        Command::Machines => machines::list(client).await,
         Command::Layout(command) => layout::run(client, command).await,
         Command::Node(command) => node::run(client, command).await,
         Command::Repair(repair) => operate::repair(client, repair).await,

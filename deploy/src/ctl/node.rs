@@ -18,7 +18,7 @@ pub enum NodeCommand {
     Replace(Replace),
     /// Stop listing and dialling a node that has no role and is down. It reappears if it is ever started again
     Forget {
-        /// Its hostname, id, or id prefix
+        /// Its machine name, host name, id, or id prefix
         node: String,
     },
 }
@@ -26,9 +26,9 @@ pub enum NodeCommand {
 /// One node for another.
 #[derive(Args, Debug)]
 pub struct Replace {
-    /// The node to be replaced, up or down: its hostname, id, or id prefix
+    /// The node to be replaced, up or down: its machine name, host name, id, or id prefix
     old: String,
-    /// The new node, which must be connected and have no role: its hostname, id, or id prefix
+    /// The new node, which must be connected and have no role: its machine name, host name, id, or id prefix
     new: String,
     /// Capacity of the new node, such as 2TiB [default: that of the old node]
     #[arg(short, long, value_parser = parse_capacity)]

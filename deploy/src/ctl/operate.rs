@@ -30,7 +30,7 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 /// Which nodes a command is about.
 #[derive(Args, Debug, Clone)]
 pub struct OnNodes {
-    /// Only this storage node: its hostname, id, or id prefix (8 digits or more for a change) [default: all nodes]
+    /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
 }
@@ -169,7 +169,7 @@ pub enum MetaCommand {
     /// Mark a node's lost or restored metadata as complete, when no other node can resynchronize it. Acknowledged writes
     /// that only the other nodes held are lost
     Trust {
-        /// The storage node: its hostname, id, or at least 8 digits of its id
+        /// The storage node: its machine name, host name, id, or at least 8 digits of its id
         node: String,
         /// Confirm the permanent loss of data
         #[arg(long)]

@@ -6,9 +6,11 @@ use super::report::{Report, ago, fields};
 use super::table::{Table, shown};
 use crate::client::{Client, read};
 use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
+    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, NextStep, Node, NodeState,
 };
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
 fn state(node: &Node, health: &ClusterHealth) -> String {
     let state = health.nodes.iter().find(|known| known.id == node.id).map(|known| known.state);
     let up = match state {
+        _ if node.removed => return "REMOVED".into(),
         Some(NodeState::Unreachable) => return "UNREACHABLE".into(),
         Some(NodeState::Unresponsive) => return "UNRESPONSIVE".into(),
         Some(NodeState::Refilling) => "REFILLING",
@@ -48,29 +51,75 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
     }
 }
 
-fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
+fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
+    let name = if status.nodes.iter().any(|node| node.machine.is_some()) { "Machine" } else { "Hostname" };
     let mut table =
-        Table::new(&["ID", "Hostname", "Address", "Zone", ">Capacity", ">Free", "Tags", "State", "Version"]);
+        Table::new(&["ID", name, "Address", "Zone", ">Capacity", ">Free", "Tags", "State", "Version"]);
     for node in &status.nodes {
-        let role = node.role.as_ref();
+        let role = node.role.as_ref().or(node.staged_role.as_ref());
+        let staged = if node.role.is_none() { " (staged)" } else { "" };
+        let no_role = if node.bridge_only { "bridge only" } else { "no role" };
         let free = node
             .data_partition
+            .filter(|_| !node.bridge_only)
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
         table.row([
             node.id.to_string()[..16].to_owned(),
-            node.hostname.clone().unwrap_or_default(),
-            node.addr.clone().unwrap_or_default(),
-            role.map_or("no role".into(), |role| role.zone.clone()),
-            role.and_then(|role| role.capacity).map(human_size).unwrap_or_default(),
+            node.name().unwrap_or_default().to_owned(),
+            // A node with a host name has announced itself.
+            node.addr
+                .clone()
+                .or_else(|| node.hostname.as_ref().map(|_| "no open port".into()))
+                .unwrap_or_default(),
+            role.map_or(no_role.into(), |role| role.zone.clone()),
+            role.and_then(|role| role.capacity).map(|bytes| human_size(bytes) + staged).unwrap_or_default(),
             free.unwrap_or_default(),
             role.map(|role| role.tags.join(", ")).unwrap_or_default(),
             state(node, health),
             node.garage_version.clone().unwrap_or_default(),
         ]);
     }
-    let mut text =
-        if table.is_empty() { "No storage node is known yet.\n".to_owned() } else { table.to_string() };
-    text += &disks(&status.nodes);
+    if table.is_empty() { "No storage node is known yet.\n".to_owned() } else { table.to_string() }
+}
+
+/// Who is reached through whom; nothing if every connection is direct.
+fn routes(status: &ClusterStatus) -> String {
+    let name = |id: NodeId| {
+        status.nodes.iter().find(|node| node.id == id).and_then(Node::name).map_or(id.short(), str::to_owned)
+    };
+    let mut callers: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
+    for route in &status.routes {
+        let how = if route.from == Some(route.via) {
+            "reversed: it dials the caller".to_owned()
+        } else {
+            format!("through {}", name(route.via))
+        };
+        callers
+            .entry((name(route.to), how))
+            .or_default()
+            .push(route.from.map_or("this gateway".into(), name));
+    }
+    let mut table = Table::new(&["Node", "Reached from", "Route"]);
+    for ((to, how), from) in callers {
+        table.row([to, from.join(", "), how]);
+    }
+    if table.is_empty() { String::new() } else { format!("\n{table}") }
+}
+
+/// Each step after an empty line, with its commands on lines of their own.
+pub(super) fn show_steps(steps: &[NextStep]) -> String {
+    let mut text = String::new();
+    for step in steps {
+        let _ = writeln!(text, "\nNext: {}", shown(&step.text));
+        for command in &step.commands {
+            let _ = writeln!(text, "  {}", shown(command));
+        }
+    }
+    text
+}
+
+fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
+    let mut text = nodes(status, health) + &disks(&status.nodes) + &routes(status);
     text.push('\n');
     let mut pairs = vec![("Health", verdict(health))];
     if let Some(redundancy) = health.redundancy {
@@ -117,7 +166,8 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
         text += "\nProblems:\n";
     }
     text += &problems(health);
-    if status.layout_version == 0 {
+    text += &show_steps(&status.next_steps);
+    if status.layout_version == 0 && status.next_steps.is_empty() {
         let hint =
             "Next, give each node a role with `hayloft layout assign`, then run `hayloft layout apply`.";
         let _ = writeln!(text, "\n{hint}");
@@ -151,8 +201,8 @@ pub(super) fn problems(health: &ClusterHealth) -> String {
 
 fn disks(nodes: &[Node]) -> String {
     let mut table = Table::new(&["Node", "Disk", ">Free", ">Size", "State"]);
-    for node in nodes {
-        let name = node.hostname.clone().unwrap_or_else(|| node.id.short());
+    for node in nodes.iter().filter(|node| !node.bridge_only) {
+        let name = node.name().map_or_else(|| node.id.short(), str::to_owned);
         for disk in &node.disks {
             table.row([
                 name.clone(),
@@ -174,6 +224,24 @@ fn percent(part: u64, whole: u64) -> u64 {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn routes_name_the_bridge_or_say_that_there_is_none() {
+        let [paris, lyon, nice] = ["aa", "bb", "cc"].map(|byte| byte.repeat(32));
+        let node = |id: &str, name: &str| json!({"id": id, "isUp": true, "draining": false, "hostname": "pi", "machine": name});
+        let status = json!({
+            "layoutVersion": 1,
+            "nodes": [node(&paris, "paris"), node(&lyon, "lyon"), node(&nice, "nice")],
+            "routes": [
+                {"from": null, "to": lyon, "via": paris},
+                {"from": paris, "to": lyon, "via": paris},
+                {"from": nice, "to": lyon, "via": paris},
+            ],
+        });
+        let text = routes(&serde_json::from_value(status).unwrap());
+        assert!(text.contains("lyon  this gateway, nice  through paris\n"), "{text}");
+        assert!(text.contains("lyon  paris               reversed"), "{text}");
+    }
 
     #[test]
     fn nodes_are_shown_with_role_and_state() {

@@ -282,6 +282,21 @@ impl Admin {
                 format!("staged a layout change{}", details(roles.chain(parameters)))
             }
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
+            E::ImportRoster => {
+                format!(
+                    "imported a roster{}",
+                    details(self.roster_news(body["roster"].as_str().unwrap_or_default()))
+                )
+            }
+            E::CreateInvitation => {
+                let grant =
+                    [around("zone \"", &body["zone"], "\""), when(&body["bridgeOnly"], "bridge only")];
+                format!("invited the machine{}{}", quoted(&body["name"]), details(grant))
+            }
+            E::RemoveMachine => {
+                let force = when(&body["force"], ", with force");
+                format!("removed {}{force}", self.removal_label(&text(&body["name"])))
+            }
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
             E::ClusterLayoutSkipDeadNodes => {

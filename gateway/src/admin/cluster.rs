@@ -1,6 +1,6 @@
 //! The list of nodes: showing it, and removing a node from it.
 
-use super::health::{Facts, NodeFacts, assess};
+use super::health::{Facts, NodeFacts, assess, bridged_routes, next_steps};
 use super::{Admin, AdminError};
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
@@ -25,14 +25,26 @@ impl Admin {
         // Whoever asks wants to know how it is now; if nobody answers, what is known is still worth showing.
         self.membership.round().await;
         self.monitor.poll_nodes().await;
-        let Facts { layout, nodes, .. } = self.monitor.facts();
+        let facts = self.monitor.facts();
+        let (routes, next_steps) = (bridged_routes(&facts), next_steps(&facts));
+        let Facts { layout, staged, nodes, .. } = facts;
         let shown = |(id, node): (NodeId, NodeFacts)| Node {
             used_bytes: node.current().and_then(|report| report.used_bytes),
+            machine: node.machine.clone(),
+            bridge_only: node.bridge_only,
+            removed: node.removed,
+            staged_role: staged
+                .roles()
+                .find(|(staged, _)| *staged == id)
+                .and_then(|(_, role)| role)
+                .map(node_role),
             ..self.node(&layout, id, node.current().map(|report| report.status.clone()))
         };
         Ok(ClusterStatus {
             layout_version: layout.current.version,
             nodes: nodes.into_iter().map(shown).collect(),
+            routes,
+            next_steps,
         })
     }
 
@@ -47,6 +59,9 @@ impl Admin {
             let text = format!("node {name} cannot be forgotten: {why}");
             Err(AdminError::new(StatusCode::CONFLICT, "NodeInUse", text))
         };
+        if matches!(self.membership.cluster().pool().trust().role_of(id), Ok(Some(_))) {
+            return refuse("it is in the roster; run `hayloft remove` instead");
+        }
         if layout.newest().roles.contains_key(&id) {
             return refuse("it has a role; run `hayloft layout remove` or `hayloft node replace` first");
         }
@@ -97,6 +112,10 @@ impl Admin {
             role: layout.current.roles.get(&id).map(node_role),
             data_partition: disks,
             used_bytes: None,
+            machine: None,
+            bridge_only: false,
+            removed: false,
+            staged_role: None,
             disks: status.iter().flat_map(|status| &status.disks).map(shown_disk).collect(),
             resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |left| left.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),

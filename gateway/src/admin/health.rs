@@ -7,9 +7,15 @@ mod capacity;
 mod facts;
 mod gauges;
 mod links;
+#[cfg(test)]
+mod machine_tests;
 mod model;
 mod monitor;
+mod next_steps;
 mod problems;
+mod registrar;
+mod removal;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -18,4 +24,13 @@ pub use facts::{Facts, NodeFacts};
 pub use gauges::set_gauges;
 pub use model::assess;
 pub use monitor::Monitor;
-pub(super) use {capacity::usable_metadata, links::zone_links, warnings::layout_warnings};
+pub(super) use {
+    capacity::usable_metadata,
+    facts::is_plain_name,
+    links::zone_links,
+    next_steps::next_steps,
+    registrar::{AddressScope, choose_registrar},
+    removal::removal_risks,
+    routes::bridged_routes,
+    warnings::layout_warnings,
+};

@@ -37,8 +37,11 @@ impl Admin {
         }
     }
 
+    /// The name of a node's machine, or else its host name.
     fn hostname_of(&self, node: NodeId) -> Option<String> {
-        self.membership.peers().into_iter().find(|info| info.id == node).map(|info| info.hostname)
+        let hostname =
+            || self.membership.peers().into_iter().find(|info| info.id == node).map(|info| info.hostname);
+        self.machine_name(node).or_else(hostname)
     }
 
     /// A node's name for people.

@@ -32,6 +32,9 @@ impl Admin {
         let newest = before.newest();
         let mut roles: Vec<(NodeId, Option<Role>)> = Vec::new();
         for change in request.roles {
+            if let RoleChange::Assign { id, .. } = change {
+                self.check_may_store(id).map_err(ApplyError::BadRequest)?;
+            }
             roles.push(check_change(newest, &staged, change)?);
         }
         let parameters = match request.parameters {
@@ -135,7 +138,7 @@ impl Admin {
     fn described(&self, layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
         let facts = self.monitor.facts();
         let ids = layout.roles.keys().copied().chain(staged.roles().map(|(id, _)| id));
-        let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.hostname.clone()?))).collect();
+        let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.name()?.to_owned()))).collect();
         let copies = staged.parameters_for(layout).replication_factor;
         let warnings = layout_warnings(&facts, &staged.apply_to(layout), copies);
         ClusterLayout { hostnames, warnings, ..shown(layout, staged) }

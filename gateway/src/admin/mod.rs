@@ -16,6 +16,7 @@ pub mod health;
 mod history;
 mod keys;
 mod layout;
+mod machines;
 mod node;
 mod objects;
 mod operate;
@@ -322,6 +323,10 @@ impl Admin {
             Endpoint::GetClusterTraffic => json(&self.cluster_traffic().await),
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
             Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
+            Endpoint::GetRoster => json(&self.roster_info().await),
+            Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
+            Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
+            Endpoint::RemoveMachine => json(&self.remove_machine(call.json()?).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),

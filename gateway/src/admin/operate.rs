@@ -42,7 +42,7 @@ impl Admin {
         text.parse::<NodeId>().is_ok_and(|id| id == self.membership.cluster().pool().local_id())
     }
 
-    /// The nodes that `?node=` names: an id or its beginning, a hostname, or `*` (also if it is left out) for all of
+    /// The nodes that `?node=` names: an id or its beginning, a machine or host name, or `*` (also if it is left out) for all of
     /// the layout and those without a role that are up: one that was replaced and is gone is not asked. `self` is the storage node
     /// that is nearest to this gateway, which has nothing of its own.
     pub(super) fn nodes(&self, call: &Call) -> Result<Vec<NodeId>, AdminError> {
@@ -67,7 +67,18 @@ impl Admin {
             }
             Some(wanted) => wanted,
         };
-        let hit = |(id, host): &(&NodeId, &String)| id.to_string().starts_with(wanted) || *host == wanted;
+        // A machine's name comes first, since machines often share a host name. A removed one cannot be asked.
+        let trust = self.membership.cluster().pool().trust();
+        let is_machine = |id: &NodeId| {
+            trust.role_of(*id).is_ok()
+                && self.machine_name(*id).is_some_and(|name| name.eq_ignore_ascii_case(wanted))
+        };
+        if let [id] = known.keys().copied().filter(is_machine).collect::<Vec<_>>()[..] {
+            return Ok(vec![id]);
+        }
+        let hit = |(id, host): &(&NodeId, &String)| {
+            id.to_string().starts_with(wanted) || *host == wanted || is_machine(id)
+        };
         let found: Vec<NodeId> = known.iter().filter(hit).map(|(id, _)| *id).collect();
         match found.len() {
             1 => Ok(found),

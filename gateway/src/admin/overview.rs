@@ -2,7 +2,7 @@
 
 use super::Admin;
 use super::announce::{INTERVAL, step_at};
-use super::health::zone_links;
+use super::health::{bridged_routes, zone_links};
 use crate::http::date;
 use hayloft_common::capability::OldMember;
 use hayloft_common::telemetry::totals::RequestTotals;
@@ -12,7 +12,7 @@ use hayloft_proto::message::membership::GatewayRecord;
 use std::collections::BTreeSet;
 
 /// A gateway that has missed four announcements is down.
-const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
+pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
 
 impl Admin {
     pub(super) async fn cluster_topology(&self) -> ClusterTopology {
@@ -21,6 +21,7 @@ impl Admin {
             GatewayStatus {
                 id: record.info.id,
                 hostname: record.info.hostname,
+                machine: self.machine_name(record.info.id),
                 zone: record.info.zone,
                 version: Some(record.info.version),
                 is_up,
@@ -36,6 +37,7 @@ impl Admin {
             OldMember::Gateway { id, host } => Some(GatewayStatus {
                 id: *id,
                 hostname: host.clone(),
+                machine: None,
                 zone: None,
                 version: None,
                 is_up: true,
@@ -44,7 +46,11 @@ impl Admin {
             }),
             OldMember::Node { .. } => None,
         });
-        ClusterTopology { gateways: announced.chain(old).collect(), links: zone_links(&facts) }
+        ClusterTopology {
+            gateways: announced.chain(old).collect(),
+            links: zone_links(&facts),
+            routes: bridged_routes(&facts),
+        }
     }
 
     pub(super) async fn cluster_traffic(&self) -> ClusterTraffic {

@@ -55,7 +55,17 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "nodes",
             "failedLinks",
         ],
-        E::GetClusterStatus | E::GetNodeInfo => &["resyncSecsLeft", "usedBytes", "disks"],
+        E::GetClusterStatus | E::GetNodeInfo => &[
+            "resyncSecsLeft",
+            "usedBytes",
+            "disks",
+            "machine",
+            "bridgeOnly",
+            "removed",
+            "stagedRole",
+            "routes",
+            "nextSteps",
+        ],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
         E::ListBlockErrors => &["lastError"],
         E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => {

@@ -246,10 +246,11 @@ impl Membership {
         self.cluster.env().now().saturating_sub(heard)
     }
 
-    /// The storage nodes of the layout in force of which nothing was heard for `after`.
+    /// The storage nodes of the layout in force that were removed, or of which nothing was heard for `after`.
     pub fn down(&self, after: Duration) -> BTreeSet<NodeId> {
         let nodes = self.cluster.layout().storage_nodes();
-        nodes.into_iter().filter(|node| self.silent_for(*node) >= after).collect()
+        let is_removed = |node: NodeId| self.cluster.pool().trust().role_of(node).is_err();
+        nodes.into_iter().filter(|node| is_removed(*node) || self.silent_for(*node) >= after).collect()
     }
 
     /// A later state of this storage node than its own, that others know of: its incarnation. Then this node has

@@ -2,7 +2,7 @@
 
 use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges};
 use hayloft_proto::admin::{FailedLink, NodeState, StoredData};
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
 use std::collections::BTreeMap;
@@ -15,8 +15,11 @@ const BLOCK_BACKLOG: u64 = 1000;
 #[derive(Clone, Debug)]
 pub struct Facts {
     pub layout: Arc<ActiveLayout>,
+    pub staged: StagedChanges,
+    /// There is a roster, but `rpc_secret` is still accepted.
+    pub is_converting: bool,
     pub mode: ConsistencyMode,
-    /// Every node that is known or has a role in a live layout.
+    /// Every node that is known, is in the roster or has a role in a live layout.
     pub nodes: BTreeMap<NodeId, NodeFacts>,
     /// Seconds until this gateway's TLS certificate expires; negative once it has.
     pub certificate_secs_left: Option<i64>,
@@ -29,7 +32,17 @@ pub struct Facts {
 #[derive(Clone, Debug, Default)]
 pub struct NodeFacts {
     pub hostname: Option<String>,
+    /// The name of its machine in the roster.
+    pub machine: Option<String>,
+    pub bridge_only: bool,
+    /// Its key is revoked.
+    pub removed: bool,
+    /// It runs on the gateway's machine.
+    pub beside: bool,
+    /// `None` also for a node that announces none, and is reached only through bridges.
     pub address: Option<String>,
+    /// The bridge of the gateway's connection to it.
+    pub via: Option<NodeId>,
     /// Whether the gateway has a connection to it.
     pub connected: bool,
     /// Why the gateway's last attempt to connect failed.
@@ -42,6 +55,11 @@ pub struct NodeFacts {
 }
 
 impl NodeFacts {
+    /// Its machine's name, or else its host name.
+    pub fn name(&self) -> Option<&str> {
+        self.machine.as_deref().or(self.hostname.as_deref())
+    }
+
     /// Its report, if that describes the present.
     pub fn current(&self) -> Option<&NodeReport> {
         self.report.as_deref().filter(|_| self.connected && self.answered)
@@ -58,11 +76,30 @@ pub(super) fn is_writable(report: &NodeReport) -> bool {
     report.metadata_writable && writable_disks(report).next().is_some()
 }
 
+/// Whether a name can be written into a command line without quoting.
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+}
+
 impl Facts {
     /// A node's name in messages.
     pub(super) fn name(&self, id: NodeId) -> String {
-        let hostname = self.nodes.get(&id).and_then(|node| node.hostname.as_ref());
-        hostname.map_or(id.short(), |hostname| format!("{hostname} ({})", id.short()))
+        let name = self.nodes.get(&id).and_then(NodeFacts::name);
+        name.map_or(id.short(), |name| format!("{name} ({})", id.short()))
+    }
+
+    /// What names a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
+    pub(super) fn argument(&self, id: NodeId) -> String {
+        let is_unique = |name: &str| {
+            self.nodes.values().filter(|node| node.machine.as_deref() == Some(name)).count() == 1
+        };
+        let name = self.nodes.get(&id).and_then(|node| node.machine.as_deref());
+        name.filter(|name| is_plain_name(name) && is_unique(name)).map_or(id.short(), str::to_owned)
+    }
+
+    pub(super) fn is_removed(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.removed)
     }
 
     /// Whether a node has a role in a live layout.
@@ -83,7 +120,7 @@ impl Facts {
 
     /// The failed connections to `id`. A node without a role is no witness: its own network may be at fault.
     pub(super) fn failed_links_to(&self, id: NodeId) -> Vec<FailedLink> {
-        let Some(node) = self.nodes.get(&id) else { return Vec::new() };
+        let Some(node) = self.nodes.get(&id).filter(|node| !node.removed) else { return Vec::new() };
         let failed = |from, error: &String, one_way| FailedLink {
             from,
             to: id,
@@ -93,7 +130,7 @@ impl Facts {
         };
         let own = node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
         let witnesses = self.links_to(id).filter(|(from, _)| self.layout.is_empty() || self.is_member(*from));
-        let theirs = witnesses.filter_map(|(from, link)| {
+        let theirs = witnesses.filter(|(_, link)| !link.connected).filter_map(|(from, link)| {
             Some(failed(Some(from), link.dial_error.as_ref()?, link.inbound_only))
         });
         own.chain(theirs).collect()
@@ -115,6 +152,9 @@ impl Facts {
     }
 
     pub(super) fn state(&self, id: NodeId) -> NodeState {
+        if self.is_removed(id) {
+            return NodeState::Down;
+        }
         let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
             let is_heard = self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
             return if is_heard { NodeState::Unreachable } else { NodeState::Down };
@@ -122,6 +162,7 @@ impl Facts {
         match node.current() {
             None => NodeState::Unresponsive,
             Some(_) if !self.failed_links_to(id).is_empty() => NodeState::Unreachable,
+            Some(_) if node.bridge_only => NodeState::Up,
             Some(report) if !is_writable(report) => NodeState::ReadOnly,
             Some(report) if self.is_behind(id, report) || !report.not_serving.is_empty() => {
                 NodeState::Refilling

@@ -8,6 +8,7 @@
 use super::capacity::capacity;
 use super::facts::{Facts, is_writable};
 use super::problems::problems;
+use super::routes::zone_holds_sole_bridge;
 use super::warnings::warnings;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, read_quorum, write_quorum};
@@ -55,7 +56,10 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         copies,
         zones: zones(&members),
         zones_up: zones(&up),
-        zone_failures_tolerated: tally.fewest_spare_zones.unwrap_or(0),
+        zone_failures_tolerated: tally
+            .fewest_spare_zones
+            .filter(|_| !zone_holds_sole_bridge(facts))
+            .unwrap_or(0),
     });
     ClusterHealth {
         status,

@@ -12,6 +12,7 @@ use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::{NodeReport, NodeStatus, ReadReport, ReadStatus};
+use hayloft_proto::roster::MemberRole;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -108,13 +109,26 @@ impl Monitor {
         let expires = self.tls.as_ref().and_then(|tls| tls.ends_secs());
         let unavailable =
             Capability::ALL.iter().filter_map(|capability| cluster.require(*capability).err()).collect();
+        let (roster, staged) = (cluster.pool().trust().roster(), self.membership.staged());
+        let members: BTreeMap<NodeId, _> = roster
+            .iter()
+            .flat_map(|roster| roster.members().chain(roster.removed_members()))
+            .map(|member| (member.id, member))
+            .collect();
+        let own_machine = members.get(&cluster.pool().local_id()).map(|member| &member.name);
         let state = self.state.lock();
         let node = |id: NodeId| {
+            let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));
             let (info, poll) = (peers.iter().find(|info| info.id == id), state.polls.get(&id));
             let facts = NodeFacts {
                 hostname: info.map(|info| info.hostname.clone()),
                 address: info.and_then(|info| info.addresses.first().cloned()),
-                connected: cluster.pool().peer_stats(id).connected,
+                machine: member.map(|member| member.name.clone()),
+                bridge_only: member.is_some_and(|member| member.role == MemberRole::Bridge),
+                removed: roster.as_ref().is_some_and(|roster| roster.is_removed(id)),
+                beside: own_machine.zip(member).map_or(stats.beside, |(own, member)| *own == member.name),
+                via: cluster.pool().bridge_to(id),
+                connected: stats.connected,
                 dial_error: cluster.pool().dial_error(id),
                 answered: poll.is_some_and(|poll| poll.answered),
                 report: poll.and_then(|poll| poll.report.clone()),
@@ -124,6 +138,8 @@ impl Monitor {
         };
         Facts {
             layout: cluster.layout(),
+            staged,
+            is_converting: roster.as_ref().is_some_and(|roster| !roster.is_secret_retired()),
             mode: cluster.consistency_mode(),
             nodes: ids.into_iter().map(node).collect(),
             certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
@@ -192,7 +208,11 @@ impl Monitor {
 
     fn node_ids(&self) -> BTreeSet<NodeId> {
         let known = self.membership.peers().into_iter().map(|peer| peer.id);
-        known.chain(self.membership.cluster().layout().storage_nodes()).collect()
+        let cluster = self.membership.cluster();
+        let roster = cluster.pool().trust().roster();
+        let members = roster.iter().flat_map(|roster| roster.members());
+        let joined = members.filter(|member| member.role != MemberRole::Gateway).map(|member| member.id);
+        known.chain(joined).chain(cluster.layout().storage_nodes()).collect()
     }
 
     async fn ask(&self, id: NodeId) -> Result<NodeReport, RpcError> {

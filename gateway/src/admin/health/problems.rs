@@ -23,6 +23,7 @@ const FREE_SPACE: &str = "Delete data, add a disk or a node, or reduce this node
 const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
 const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
 const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
+const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
 const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
@@ -47,7 +48,10 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
     all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
-    all.extend(reports().flat_map(|(id, report)| disks(&facts.name(id), report)));
+    let stores_data = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| !node.bridge_only);
+    all.extend(
+        reports().filter(|(id, _)| stores_data(id)).flat_map(|(id, report)| disks(&facts.name(id), report)),
+    );
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
     all.extend(facts.certificate_secs_left.and_then(certificate));
     all
@@ -68,20 +72,41 @@ fn lost_blocks(count: u64) -> Option<Problem> {
 /// Why a node is not in touch with everybody.
 pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<Problem> {
     let (name, links) = (facts.name(id), facts.failed_links_to(id));
-    let address = facts.nodes.get(&id)?.address.as_deref().unwrap_or("an unknown address");
+    let node = facts.nodes.get(&id)?;
+    if node.removed {
+        let what = format!("Machine {name} was removed, but still has a role in the layout.");
+        return Some(problem(
+            REMOVE_MACHINE,
+            what,
+            "Finish the layout change; `hayloft status` shows the commands.",
+        ));
+    }
+    let address = node.address.as_deref().unwrap_or("no address");
+    let is_one_way = facts.links_to(id).any(|(_, link)| link.inbound_only && !link.connected);
     let (what, advice) = match state {
         NodeState::Down if !facts.layout.newest().roles.contains_key(&id) => (
             format!("Storage node {name} is down."),
             "It is already being removed from the layout; `hayloft layout history` shows the progress.",
+        ),
+        NodeState::Down if node.machine.is_some() => (
+            format!("Storage node {name} is down."),
+            "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
+             returns. If it is gone for good, run `hayloft remove`.",
         ),
         NodeState::Down => (
             format!("Storage node {name} is down."),
             "Check that the machine and its network are up; the node catches up by itself when it returns. If it is \
              gone for good, run `hayloft node replace`.",
         ),
-        NodeState::Unreachable if facts.links_to(id).any(|(_, link)| link.inbound_only) => (
+        NodeState::Unreachable if node.address.is_none() => (
+            format!(
+                "Storage node {name} is up, but it has no open port, and no bridge connects it to every member."
+            ),
+            "If this lasts, check that it and the others can all reach one machine with an open port.",
+        ),
+        NodeState::Unreachable if is_one_way => (
             format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
-            "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, use a VPN.",
+            "Forward that port to the node, or correct its rpc_public_addr. Behind carrier-grade NAT, it needs a bridge that every member can reach.",
         ),
         NodeState::Unreachable => {
             let callers = links.iter().map(|link| link.from.map_or("a gateway".into(), |id| facts.name(id)));

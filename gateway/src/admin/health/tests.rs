@@ -4,7 +4,7 @@ use super::*;
 use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    ActiveLayout, ConsistencyMode, Parameters, Partition, Role, ZoneRedundancy, compute,
+    ActiveLayout, ConsistencyMode, Parameters, Partition, Role, StagedChanges, ZoneRedundancy, compute,
 };
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeState};
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, NodeStatus, PeerInfo, PeerLink, ToFetch};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const GB: u64 = 1_000_000_000;
 const BITS: u8 = 4;
 
-fn id(node: usize) -> NodeId {
+pub(super) fn id(node: usize) -> NodeId {
     NodeId([node as u8; 32])
 }
 
@@ -24,7 +24,7 @@ fn disk(available: u64, healthy: bool) -> DiskStatus {
     DiskStatus { path: "/data".into(), available, total: available, health, healthy }
 }
 
-fn good_node(node: usize) -> NodeFacts {
+pub(super) fn good_node(node: usize) -> NodeFacts {
     let (hostname, address) = (format!("n{node}"), format!("n{node}:3901"));
     let info = PeerInfo {
         id: id(node),
@@ -55,14 +55,14 @@ fn good_node(node: usize) -> NodeFacts {
 }
 
 /// Applies a layout in which each of the nodes offers 100 GB in its zone.
-fn apply(before: &ActiveLayout, zones: impl Iterator<Item = (usize, u8)>) -> ActiveLayout {
+pub(super) fn apply(before: &ActiveLayout, zones: impl Iterator<Item = (usize, u8)>) -> ActiveLayout {
     let role = |zone| Role { zone: format!("z{zone}"), capacity: 100 * GB, tags: vec![] };
     let roles: BTreeMap<NodeId, Role> = zones.map(|(node, zone)| (id(node), role(zone))).collect();
     before.apply(compute(Some(before.newest()), &roles, &before.current.parameters, BITS).unwrap().0).unwrap()
 }
 
 /// A cluster without a fault; node `n` is in zone `zones[n]`.
-fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
+pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
     let parameters = Parameters { replication_factor, zone_redundancy: ZoneRedundancy::Maximum };
     let empty = ActiveLayout::empty(parameters, BITS);
     Facts {
@@ -71,6 +71,8 @@ fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         } else {
             apply(&empty, zones.iter().copied().enumerate())
         }),
+        staged: StagedChanges::default(),
+        is_converting: false,
         mode: ConsistencyMode::Consistent,
         nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
         certificate_secs_left: None,
@@ -79,15 +81,15 @@ fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
     }
 }
 
-fn node(facts: &mut Facts, node: usize) -> &mut NodeFacts {
+pub(super) fn node(facts: &mut Facts, node: usize) -> &mut NodeFacts {
     facts.nodes.get_mut(&id(node)).unwrap()
 }
 
-fn report(facts: &mut Facts, n: usize) -> &mut NodeReport {
+pub(super) fn report(facts: &mut Facts, n: usize) -> &mut NodeReport {
     Arc::make_mut(node(facts, n).report.as_mut().unwrap())
 }
 
-fn stop(facts: &mut Facts, n: usize) {
+pub(super) fn stop(facts: &mut Facts, n: usize) {
     let node = node(facts, n);
     (node.connected, node.dial_error) = (false, Some("connection refused".into()));
 }

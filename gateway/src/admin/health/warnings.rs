@@ -3,6 +3,7 @@
 use super::capacity::size_of_disks;
 use super::facts::Facts;
 use super::problems::connection;
+use super::routes::{list_ends, sole_bridges};
 use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
@@ -20,18 +21,50 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     for (id, state) in states.iter().filter(|(id, _)| !facts.is_member(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
-            all.push(format!(
-                "Node {} has no role and is down{}. If it is gone for good, run `hayloft node forget {}`.",
-                facts.name(*id),
-                cause.unwrap_or_default(),
-                id.short()
-            ));
+            all.push(down_without_role(facts, *id, &cause.unwrap_or_default()));
         } else if let Some(problem) = connection(facts, *id, *state) {
             all.push(format!("{} {}", problem.what, problem.advice));
         }
     }
+    all.extend(sole_bridges(facts).iter().map(|(bridge, pairs)| {
+        format!(
+            "{} is a single point of failure: it is the only bridge between {}. Forward the RPC port of a second machine and \
+             set its rpc_public_addr, or add a bridge with `hayloft invite NAME --bridge`.",
+            facts.name(*bridge),
+            list_ends(facts, pairs)
+        )
+    }));
     all.extend(upgrade_warning(facts));
+    all.extend(facts.is_converting.then(|| conversion_warning(facts)));
     all
+}
+
+fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
+    let (name, node) = (facts.name(id), facts.nodes.get(&id));
+    let what = if node.is_some_and(|node| node.bridge_only) {
+        format!("Bridge {name} is down")
+    } else {
+        format!("Node {name} has no role and is down")
+    };
+    let command = if node.is_some_and(|node| node.machine.is_some()) { "remove" } else { "node forget" };
+    format!("{what}{cause}. If it is gone for good, run `hayloft {command} {}`.", facts.argument(id))
+}
+
+fn conversion_warning(facts: &Facts) -> String {
+    let left: Vec<String> = facts
+        .nodes
+        .iter()
+        .filter(|(_, node)| node.machine.is_none())
+        .map(|(id, _)| facts.name(*id))
+        .collect();
+    let first = if left.is_empty() {
+        "When `hayloft machines` lists every gateway,".to_owned()
+    } else {
+        format!("Run `hayloft init --existing` on {}. Then", left.join(", "))
+    };
+    format!(
+        "The conversion to a roster is not finished: rpc_secret still gives full access. {first} run `hayloft init --existing --finish`."
+    )
 }
 
 /// Says so if there are zones enough for each copy to have its own, but the layout puts two into one.

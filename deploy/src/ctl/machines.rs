@@ -1,0 +1,296 @@
+//! `hayloft invite`, `remove` and `machines`.
+//!
+//! The gateway checks every request. What only the recovery key may sign is checked in a dry run and signed here.
+
+use super::apply::parse_timeout;
+use super::find::confirm;
+use super::layout_text::show_warnings;
+use super::report::Report;
+use super::status::show_steps;
+use super::table::{Table, shown};
+use crate::client::{Client, read};
+use crate::recovery_key;
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use clap::Args;
+use hayloft_common::date::read_iso;
+use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{
+    CreateInvitation, CreatedInvitation, Endpoint, ImportRoster, RemoveMachine, RemovedMachine,
+    RosterDelivery, RosterInfo,
+};
+use hayloft_proto::roster::{Grant, Invitation, Roster, SigningKey, Statement, Token};
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Options of `hayloft invite`.
+#[derive(Args, Debug)]
+pub struct Invite {
+    /// Name of the new machine. An unused invitation of the same name is cancelled
+    name: String,
+    /// Zone (site) of the machine [default: its name]
+    #[arg(short, long)]
+    zone: Option<String>,
+    /// Let the machine run a gateway, which can read and change everything; needs the recovery key
+    #[arg(long)]
+    gateway: bool,
+    /// Let the machine only bridge connections between the others, and store no data
+    #[arg(long)]
+    bridge: bool,
+    /// Time for which the token is valid, up to 30d
+    #[arg(long, value_parser = parse_timeout, default_value = "24h", value_name = "TIME")]
+    expires_in: Duration,
+    /// Address at which the new machine reaches the node on the gateway's machine, or the node that announces it; may be
+    /// repeated [default: the address of a reachable node]
+    #[arg(long = "address", value_name = "HOST:PORT")]
+    addresses: Vec<String>,
+    /// File that holds the recovery key [env: HAYLOFT_RECOVERY_KEY holds the key itself] [default: ask on the terminal]
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+}
+
+/// Options of `hayloft remove`.
+#[derive(Args, Debug)]
+pub struct Remove {
+    /// Name of a machine or an unused invitation, or at least 8 digits of one of its keys
+    name: String,
+    /// Confirm the removal of a machine, which cannot be undone
+    #[arg(long)]
+    yes: bool,
+    /// Remove the machine even if that loses data or interrupts service
+    #[arg(long)]
+    force: bool,
+    /// File that holds the recovery key, which a machine with a gateway needs [env: HAYLOFT_RECOVERY_KEY holds the key itself]
+    /// [default: ask on the terminal]
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+}
+
+/// Signs with the recovery key.
+struct Signer {
+    roster: Roster,
+    root: SigningKey,
+}
+
+impl Signer {
+    async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
+        // The roster is fetched after the prompt, which may take long.
+        let root = recovery_key::read(file)?.root_key();
+        let info: RosterInfo = read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?;
+        let roster = Roster::decode(&BASE64.decode(info.roster.context("this cluster has no roster")?)?)?;
+        anyhow::ensure!(roster.authority().root == root.id(), "this recovery key belongs to another cluster");
+        Ok(Self { roster, root })
+    }
+
+    /// An encoded roster with only these statements; the whole roster could exceed the size limit of a request.
+    fn sign(&self, statements: &[Statement]) -> anyhow::Result<String> {
+        let empty = Roster::new(self.roster.authority());
+        let signed =
+            statements.iter().try_fold(empty, |roster, statement| roster.signed(statement, &self.root))?;
+        Ok(BASE64.encode(signed.encode()))
+    }
+}
+
+async fn create(
+    client: &Client,
+    request: &CreateInvitation,
+) -> anyhow::Result<(serde_json::Value, CreatedInvitation)> {
+    let json = client.post(Endpoint::CreateInvitation, &[], request).await?;
+    let created = read(Endpoint::CreateInvitation, &json)?;
+    Ok((json, created))
+}
+
+pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<Report> {
+    let request = CreateInvitation {
+        name: options.name.clone(),
+        zone: options.zone.clone(),
+        bridge_only: options.bridge,
+        gateway: options.gateway,
+        expires_in_secs: Some(options.expires_in.as_secs()),
+        addresses: options.addresses.clone(),
+        dry_run: true,
+    };
+    let (json, created) = if create(client, &request).await?.1.needs_recovery_key {
+        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+        // Checked again: an earlier invitation may have been used during the prompt.
+        let created = invite_signed(client, &signer, create(client, &request).await?.1).await?;
+        (serde_json::to_value(&created)?, created)
+    } else {
+        create(client, &CreateInvitation { dry_run: false, ..request }).await?
+    };
+    Ok(Report::new(json, show_invitation(&created)))
+}
+
+async fn invite_signed(
+    client: &Client,
+    signer: &Signer,
+    plan: CreatedInvitation,
+) -> anyhow::Result<CreatedInvitation> {
+    let token = Token::new(Env::real().random_bytes(), signer.root.id(), plan.registrar.addresses.clone());
+    let key = token.key().id();
+    let mut statements = vec![Statement::Invite(Invitation {
+        key,
+        grant: Grant {
+            name: plan.name.clone(),
+            zone: plan.zone.clone(),
+            storage: !plan.bridge_only,
+            gateway: plan.gateway,
+        },
+        registrar: plan.registrar.id,
+        expires_ms: read_iso(&plan.expires).context("the gateway sent an invalid expiry")?,
+    })];
+    statements.extend((!plan.replaces.is_empty()).then(|| signer.roster.removal(plan.replaces.clone())));
+    let json =
+        client.post(Endpoint::ImportRoster, &[], &ImportRoster { roster: signer.sign(&statements)? }).await?;
+    let delivery: RosterDelivery = read(Endpoint::ImportRoster, &json)?;
+    anyhow::ensure!(
+        delivery.confirmed.contains(&plan.registrar.id),
+        "node {} did not save the invitation: see `hayloft status`, then try again",
+        shown(&plan.registrar.name)
+    );
+    Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..plan })
+}
+
+/// A date of the API to the minute, such as `2030-01-02 03:04 UTC`.
+fn short_date(iso: &str) -> String {
+    iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
+}
+
+fn show_invitation(created: &CreatedInvitation) -> String {
+    let trust = match (created.gateway, created.bridge_only) {
+        (true, _) => {
+            "Whoever controls a machine with a gateway can read, change and delete all data, and manage the cluster."
+        }
+        (false, true) => {
+            "A bridge stores no data and cannot read what it forwards. Its host can see who talks to whom, and disrupt that."
+        }
+        (false, false) => {
+            "Whoever controls that machine can read the data that it stores, including S3 secret keys, and could tamper with it: \
+             nothing is encrypted on disk yet. Encrypt in the client what its host must not see."
+        }
+    };
+    let replaced =
+        if created.replaces.is_empty() { "" } else { " The earlier token for this name is cancelled." };
+    format!(
+        "On {}, install Hayloft and run:\n\n  sudo hayloft join {}\n\nThe token admits one machine and expires at {}. Send it \
+         privately.{replaced}\nThe machine will contact {} at {}.\n\n{trust}\n{}",
+        shown(&created.name),
+        shown(created.token.as_deref().unwrap_or_default()),
+        shown(&short_date(&created.expires)),
+        shown(&created.registrar.name),
+        shown(&created.registrar.addresses.join(" or ")),
+        show_warnings(&created.warnings),
+    )
+}
+
+pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<Report> {
+    let request =
+        RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
+    let json = client.post(Endpoint::RemoveMachine, &[], &request).await?;
+    let plan: RemovedMachine = read(Endpoint::RemoveMachine, &json)?;
+    let name = shown(&plan.name);
+    let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &shown(risk) + "\n");
+    if !risks.is_empty() && !(options.force && options.yes) {
+        return Ok(Report {
+            json,
+            text: format!("Removing {name} now is not safe:\n{risks}"),
+            refusal: Some("nothing was changed. To remove it anyway, for example because it was stolen, add --force --yes".to_owned()),
+        });
+    }
+    if !plan.is_invitation && !plan.keys.is_empty() {
+        confirm(options.yes, &format!("cut {name} off from the cluster for good"))?;
+    }
+    let roster = if plan.needs_recovery_key {
+        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+        Some(signer.sign(&[signer.roster.removal(plan.keys.clone())])?)
+    } else {
+        None
+    };
+    // By key, so that an invitation that was used in the meantime does not take its machine with it unconfirmed.
+    let name = plan
+        .keys
+        .first()
+        .filter(|_| plan.keys.len() == 1 || !plan.is_invitation)
+        .map_or(request.name, NodeId::to_string);
+    let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
+    let json = client.post(Endpoint::RemoveMachine, &[], &request).await?;
+    let text = show_removal(&read(Endpoint::RemoveMachine, &json)?);
+    Ok(Report::new(json, text))
+}
+
+fn show_removal(removed: &RemovedMachine) -> String {
+    let name = shown(&removed.name);
+    let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
+        (true, false) => format!("The invitation for {name} is cancelled.\n"),
+        (true, true) => format!("The invitation for {name} was already cancelled.\n"),
+        (false, false) => format!(
+            "Machine {name} is removed. It keeps whatever is on its disks: if you do not trust its host, replace the access keys \
+             and admin tokens that it may have seen.\n"
+        ),
+        (false, true) => format!("Machine {name} was already removed.\n"),
+    };
+    if !removed.delivery.unconfirmed.is_empty() {
+        text += "\nThese nodes have not confirmed it, and may accept its keys until they hear from another member:\n";
+    }
+    for node in &removed.delivery.unconfirmed {
+        let _ = writeln!(text, "- {}: {}", shown(&node.name), shown(&node.error));
+    }
+    text + &show_steps(&removed.next_steps)
+}
+
+pub(super) async fn list(client: &Client) -> anyhow::Result<Report> {
+    let json = client.get(Endpoint::GetRoster, &[]).await?;
+    let text = show_roster(&read(Endpoint::GetRoster, &json)?);
+    Ok(Report::new(json, text))
+}
+
+fn runs(has_node: bool, bridge_only: bool, gateway: bool) -> String {
+    let node = has_node.then_some(if bridge_only { "bridge" } else { "storage" });
+    node.into_iter().chain(gateway.then_some("gateway")).collect::<Vec<_>>().join(", ")
+}
+
+fn show_roster(info: &RosterInfo) -> String {
+    if info.roster.is_none() {
+        return "This cluster uses rpc_secret and has no roster. `hayloft status` lists its nodes, and `hayloft init --existing` \
+                converts it.\n"
+            .to_owned();
+    }
+    let mut table = Table::new(&["Name", "Zone", "Runs", "Key", "State"]);
+    for machine in &info.machines {
+        let state = match (machine.removed, machine.is_up) {
+            (true, _) => "removed, still in the layout",
+            (false, true) => "up",
+            (false, false) => "DOWN",
+        };
+        table.row([
+            machine.name.clone(),
+            machine.zone.clone(),
+            runs(machine.node.is_some(), machine.bridge_only, machine.gateway.is_some()),
+            machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
+            state.to_owned(),
+        ]);
+    }
+    for invitation in &info.invitations {
+        let state = if invitation.expired { "invitation expired" } else { "invited until" };
+        table.row([
+            invitation.name.clone(),
+            invitation.zone.clone(),
+            runs(true, invitation.bridge_only, invitation.gateway),
+            invitation.id.short(),
+            format!("{state} {}", short_date(&invitation.expires)),
+        ]);
+    }
+    let mut text = table.to_string();
+    if !info.secret_retired {
+        text += "\nrpc_secret is still accepted. When every machine is listed, run `hayloft init --existing --finish`.\n";
+    }
+    for user in &info.using_secret {
+        let kind = if user.is_gateway { "gateway" } else { "node" };
+        let _ =
+            writeln!(text, "- Not converted: the {kind} on {} ({})", shown(&user.hostname), user.id.short());
+    }
+    text
+}

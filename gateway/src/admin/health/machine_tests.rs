@@ -1,0 +1,214 @@
+//! The rules for machines on made-up facts: bridges, removals, the registrar and the next commands.
+
+use super::tests::{apply, cluster, good_node, id, node, report, stop};
+use super::*;
+use hayloft_common::layout::Role;
+use hayloft_common::stamp::Stamp;
+use hayloft_proto::admin::{HealthStatus, NodeState};
+use hayloft_proto::message::membership::PeerLink;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const STAMP: Stamp = Stamp { micros: 1, writer: 1 };
+
+/// Names the nodes, and connects them as if only those in `open` accepted connections. The gateway is on node 0's machine.
+fn connect(mut facts: Facts, open: &[usize]) -> Facts {
+    let count = facts.nodes.len();
+    for from in 0..count {
+        let via = |to| (!open.contains(&to)).then(|| id(if open.contains(&from) { from } else { open[0] }));
+        let link = |to| PeerLink {
+            id: id(to),
+            connected: true,
+            dial_error: None,
+            inbound_only: false,
+            rtt_micros: None,
+            via: via(to),
+        };
+        report(&mut facts, from).peers = (0..count).filter(|to| *to != from).map(link).collect();
+        let (node, is_open) = (node(&mut facts, from), open.contains(&from));
+        (node.machine, node.beside) = (Some(format!("m{from}")), from == 0);
+        node.address = is_open.then(|| format!("m{from}.example.org:3901"));
+        node.via = (!is_open && from != 0).then(|| id(open[0]));
+    }
+    facts
+}
+
+fn open_cluster(nodes: u8, copies: usize) -> Facts {
+    let zones: Vec<u8> = (0..nodes).collect();
+    connect(cluster(&zones, copies), &(0..zones.len()).collect::<Vec<_>>())
+}
+
+/// Three homes, and node 3 as a bridge without data.
+fn with_bridge(open: &[usize]) -> Facts {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    facts.nodes.insert(id(3), NodeFacts { bridge_only: true, ..good_node(3) });
+    report(&mut facts, 3).status.disks.clear();
+    connect(facts, open)
+}
+
+fn join(facts: &mut Facts, n: usize) {
+    facts.nodes.insert(id(n), NodeFacts { machine: Some(format!("m{n}")), ..good_node(n) });
+    facts.staged.stage_role(
+        id(n),
+        Some(Role { zone: format!("z{n}"), capacity: 1 << 40, tags: vec![] }),
+        STAMP,
+    );
+}
+
+fn remove(facts: &mut Facts, n: usize) {
+    stop(facts, n);
+    node(facts, n).removed = true;
+    facts.staged.stage_role(id(n), None, STAMP);
+}
+
+fn commands(facts: &Facts) -> Vec<String> {
+    let all = next_steps(facts).into_iter().flat_map(|step| step.commands);
+    all.map(|command| command.trim_start_matches("hayloft layout ").to_owned()).collect()
+}
+
+#[test]
+fn the_only_open_home_is_a_single_point_of_failure() {
+    let health = assess(&connect(cluster(&[0, 1, 2], 3), &[0]));
+    assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
+    let expected = "m0 (00000000) is a single point of failure: it is the only bridge between m1 (01010101) and m2 (02020202).";
+    assert!(health.warnings[0].starts_with(expected), "{:?}", health.warnings);
+    assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
+}
+
+#[test]
+fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
+    for facts in
+        [connect(cluster(&[0, 1], 2), &[0]), connect(cluster(&[0, 1, 2], 3), &[0, 1]), with_bridge(&[0, 3])]
+    {
+        assert!(!bridged_routes(&facts).is_empty());
+        let health = assess(&facts);
+        assert_eq!((health.status, health.warnings), (HealthStatus::Healthy, vec![]));
+    }
+}
+
+#[test]
+fn a_bridge_needs_no_role_and_no_disk() {
+    let mut facts = with_bridge(&[3]);
+    let health = assess(&facts);
+    assert_eq!(
+        (health.nodes[3].state, health.redundancy.unwrap().zone_failures_tolerated),
+        (NodeState::Up, 1)
+    );
+    assert!(health.warnings[0].contains("between this gateway, m0"), "{:?}", health.warnings);
+    assert!(zone_links(&facts).iter().all(|link| link.via == [id(3)]));
+    facts = with_bridge(&[0, 1, 2, 3]);
+    stop(&mut facts, 3);
+    for n in 0..3 {
+        report(&mut facts, n).peers.retain(|link| link.id != id(3));
+    }
+    let warnings = assess(&facts).warnings;
+    assert!(
+        warnings[0].starts_with("Bridge m3") && warnings[0].contains("`hayloft remove m3`"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_removal_is_safe_only_if_quorums_and_routes_remain() {
+    let risk = |facts: &Facts, n| removal_risks(facts, id(n)).join(" ");
+    assert_eq!(risk(&open_cluster(3, 3), 2), "");
+    assert_eq!(risk(&with_bridge(&[0, 3]), 3), "");
+    let mut one_down = open_cluster(3, 3);
+    stop(&mut one_down, 1);
+    assert_eq!(risk(&one_down, 1), "", "the node that is down can go");
+    let mut changing = open_cluster(4, 3);
+    changing.layout = Arc::new(apply(&changing.layout, [(0, 0), (1, 1), (2, 2)].into_iter()));
+    let mut bridge_down = with_bridge(&[3]);
+    (0..4).for_each(|n| stop(&mut bridge_down, n));
+    for (facts, n, expected) in [
+        (open_cluster(1, 1), 0, "First add another machine"),
+        (open_cluster(3, 1), 2, "only copy"),
+        (open_cluster(2, 2), 1, "never be changed again"),
+        (open_cluster(2, 2), 1, "`hayloft layout remove m1`, `hayloft layout apply --copies 1`"),
+        (open_cluster(3, 2), 2, "writes would fail. First move"),
+        (one_down, 2, "16 partitions would have no quorum"),
+        (changing, 3, "under way"),
+        (connect(cluster(&[0, 1, 2], 3), &[0]), 0, "only bridge between m1"),
+        (bridge_down, 3, "only machine with an address"),
+    ] {
+        assert!(risk(&facts, n).contains(expected), "{expected}: {}", risk(&facts, n));
+    }
+}
+
+#[test]
+fn the_next_command_follows_the_number_of_zones() {
+    let mut facts = open_cluster(1, 1);
+    assert_eq!(next_steps(&facts), []);
+    join(&mut facts, 1);
+    assert_eq!(commands(&facts), ["apply --copies 2"]);
+    join(&mut facts, 2);
+    assert_eq!(commands(&facts), ["apply --copies 3"]);
+    stop(&mut facts, 2);
+    assert!(
+        commands(&facts).is_empty() && next_steps(&facts)[0].text.starts_with("Start the storage node on m2")
+    );
+}
+
+#[test]
+fn the_commands_after_a_removal_depend_on_what_is_left() {
+    for (nodes, copies, expected) in [
+        (4, 3, &["apply --copies 3", "wait"][..]),
+        (3, 3, &["apply --copies 2", "wait"]),
+        (3, 2, &["apply --copies 2", "skip-dead-nodes --version 2 --allow-missing-data", "wait"]),
+        (2, 2, &[]),
+    ] {
+        let mut facts = open_cluster(nodes, copies);
+        remove(&mut facts, 1);
+        assert_eq!(commands(&facts), expected, "{nodes} nodes, {copies} copies");
+        assert!(assess(&facts).problems[0].contains("m1 (01010101) was removed"));
+    }
+    let mut replaced = open_cluster(3, 3);
+    remove(&mut replaced, 1);
+    replaced.staged = hayloft_common::layout::StagedChanges::default();
+    join(&mut replaced, 3);
+    assert_eq!(commands(&replaced), ["remove 01010101", "apply --copies 3", "wait"]);
+}
+
+#[test]
+fn the_registrar_is_reachable_public_and_preferably_beside_a_gateway() {
+    let choose = |facts: &Facts, addresses: &[String]| {
+        choose_registrar(facts, &BTreeSet::from(["m1"]), addresses).map(|registrar| registrar.name)
+    };
+    let mut facts = open_cluster(3, 3);
+    assert_eq!(choose(&facts, &[]).unwrap(), "m1");
+    node(&mut facts, 1).address = Some("192.168.1.2:3901".into());
+    assert_eq!(choose(&facts, &[]).unwrap(), "m0");
+    stop(&mut facts, 0);
+    assert_eq!(choose(&facts, &[]).unwrap(), "m2");
+
+    let mut facts = with_bridge(&[3]);
+    node(&mut facts, 1).address = Some("closed.example.org:3901".into());
+    assert_eq!(choose(&facts, &[]).unwrap(), "m3");
+    assert_eq!(choose(&facts, &["closed.example.org:3901".into()]).unwrap(), "m1");
+    stop(&mut facts, 3);
+    assert_eq!(choose(&facts, &[]), None);
+    assert_eq!(choose(&facts, &["127.0.0.1:4901".into()]).unwrap(), "m0");
+}
+
+#[test]
+fn addresses_are_classified() {
+    use AddressScope::{Loopback, Private, Public};
+    for (scope, addresses) in [
+        (Some(Public), &["a.example.org:1", "203.0.113.7:1", "[2001:db8::1]:1", "100.128.0.1:1"][..]),
+        (Some(Private), &["nas:1", "nas.LOCAL.:1", "10.0.0.1:1", "100.64.0.1:1", "[fd00::1]:1"]),
+        (Some(Loopback), &["localhost:1", "127.0.0.2:1", "[::1]:1"]),
+        (None, &["0.0.0.0:1", "[::]:1", "a,b:1", "a", "a:0", "a\u{1b}:1"]),
+    ] {
+        for address in addresses {
+            assert_eq!(AddressScope::of(address), scope, "{address}");
+        }
+    }
+}
+
+#[test]
+fn an_unfinished_conversion_is_a_warning() {
+    let mut facts = Facts { is_converting: true, ..open_cluster(3, 3) };
+    assert!(assess(&facts).warnings[0].contains("`hayloft init --existing --finish`"));
+    node(&mut facts, 2).machine = None;
+    assert!(assess(&facts).warnings[0].contains("n2 (02020202)"));
+}

@@ -1,0 +1,149 @@
+//! The commands that are due after machines have joined or were removed.
+
+use super::facts::Facts;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{
+    Acks, ConsistencyMode, Layout, Partition, Role, ZoneRedundancy, read_quorum, risk,
+};
+use hayloft_common::limits::REPLICATION_FACTORS;
+use hayloft_proto::admin::NextStep;
+use std::collections::{BTreeMap, BTreeSet};
+
+const WAIT: &str = "hayloft layout wait";
+/// The fewest copies with which a zone can fail without interrupting service.
+const RECOMMENDED_COPIES: usize = 3;
+
+/// The highest replication factor up to `wanted` that so many nodes can hold.
+pub(super) fn copies_for(wanted: usize, nodes: usize) -> Option<usize> {
+    REPLICATION_FACTORS.iter().copied().filter(|copies| *copies <= wanted.min(nodes)).max()
+}
+
+/// Whether the layout's nodes can agree on a change without the removed ones and those that are `gone`.
+pub(super) fn has_majority(facts: &Facts, gone: impl Fn(NodeId) -> bool) -> bool {
+    let nodes = facts.layout.storage_nodes();
+    2 * nodes.iter().filter(|id| !facts.is_removed(**id) && !gone(**id)).count() > nodes.len()
+}
+
+fn step(text: impl Into<String>, commands: Vec<String>) -> NextStep {
+    NextStep { text: text.into(), commands }
+}
+
+fn skip_command(version: u64) -> String {
+    format!("hayloft layout skip-dead-nodes --version {version} --allow-missing-data")
+}
+
+/// In order; none if nothing is due.
+pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
+    let (layout, newest) = (&facts.layout, facts.layout.newest());
+    let removed: BTreeSet<NodeId> =
+        facts.nodes.keys().copied().filter(|id| facts.is_removed(*id) && layout.has_role(*id)).collect();
+    if !removed.is_empty() && !has_majority(facts, |_| false) {
+        let text = "The layout cannot be changed, because at least half of its nodes were removed. Copy what can still be read \
+                    to a new cluster.";
+        return vec![step(text, Vec::new())];
+    }
+    let mut steps = Vec::new();
+    if layout.is_changing() && !removed.is_empty() {
+        let waited_for = &removed - &layout.skipped;
+        let must_skip = !waited_for.is_empty() && risk(layout, &Acks::new(), &waited_for) > 0;
+        let commands =
+            must_skip.then(|| skip_command(layout.current.version)).into_iter().chain([WAIT.to_owned()]);
+        steps.push(step(
+            "Let the layout change that is under way finish without the removed machine.",
+            commands.collect(),
+        ));
+    }
+    let mut roles = facts.staged.apply_to(newest);
+    let unstaged: Vec<NodeId> = removed.iter().copied().filter(|id| roles.contains_key(id)).collect();
+    roles.retain(|id, _| !facts.is_removed(*id));
+    let is_machine = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| node.machine.is_some());
+    let joined: Vec<NodeId> =
+        roles.keys().copied().filter(|id| !newest.roles.contains_key(id) && is_machine(id)).collect();
+    let is_leaving = removed.iter().any(|id| newest.roles.contains_key(id));
+    let not_started: Vec<String> = joined
+        .iter()
+        .filter(|id| !facts.nodes.get(id).is_some_and(|node| node.connected))
+        .map(|id| facts.name(*id))
+        .collect();
+    if !not_started.is_empty() {
+        let text = format!(
+            "Start the storage node on {}: it has joined, but is not connected.",
+            not_started.join(", ")
+        );
+        steps.push(step(text, Vec::new()));
+    }
+    if is_leaving {
+        steps.push(after_removal(facts, &roles, &unstaged));
+    } else if !joined.is_empty() && not_started.is_empty() {
+        steps.extend(after_joining(facts, &roles));
+    }
+    steps
+}
+
+fn zones(roles: &BTreeMap<NodeId, Role>) -> usize {
+    roles.values().map(|role| &role.zone).collect::<BTreeSet<_>>().len()
+}
+
+/// The commands that apply the staged changes with so many copies.
+fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) -> Vec<String> {
+    let redundancy = facts.staged.parameters_for(facts.layout.newest()).zone_redundancy;
+    let is_too_strict =
+        matches!(redundancy, ZoneRedundancy::AtLeast(needed) if needed > copies.min(zones(roles)));
+    let relax = is_too_strict.then(|| "hayloft layout config --zone-redundancy maximum".to_owned());
+    relax.into_iter().chain([format!("hayloft layout apply --copies {copies}")]).collect()
+}
+
+fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
+    let (now, zones) = (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones(roles));
+    // One copy spread over several nodes is less safe than on one.
+    let wanted = now.max(zones.min(RECOMMENDED_COPIES)).max(if now == 1 {
+        roles.len().min(RECOMMENDED_COPIES)
+    } else {
+        0
+    });
+    let copies = copies_for(wanted, roles.len())?;
+    let text = match (copies, zones) {
+        (1, _) => "Apply the staged role to start storing data, with 1 copy for now.".to_owned(),
+        (2, 2) => "There are 2 zones. With a third, any one of them can fail, so invite it first if you can. Otherwise keep 2 \
+                   copies: each zone has all data, but writes fail while either is down."
+            .to_owned(),
+        (_, RECOMMENDED_COPIES..) => format!("There are {zones} zones. Keep {copies} copies, so that any one zone can fail."),
+        _ => format!("Apply the staged roles with {copies} copies. Until there are 3 zones, a zone's failure can stop writes."),
+    };
+    Some(step(text, apply_commands(facts, roles, copies)))
+}
+
+/// `unstaged` are the removed nodes whose role would stay.
+fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[NodeId]) -> NextStep {
+    let newest = facts.layout.newest();
+    let now = facts.staged.parameters_for(newest).replication_factor;
+    let Some(copies) = copies_for(now, roles.len()) else {
+        return step("No storage node is left: invite another machine.", Vec::new());
+    };
+    let mut commands: Vec<String> =
+        unstaged.iter().map(|id| format!("hayloft layout remove {}", id.short())).collect();
+    commands.extend(apply_commands(facts, roles, copies));
+    let mut text = if copies < now {
+        format!(
+            "Too few nodes are left for {now} copies. Invite a replacement, after which the status shows the next command, or \
+             continue with {copies}."
+        )
+    } else {
+        "Apply the staged changes, which restores the missing copies on the other nodes.".to_owned()
+    };
+    if loses_read_quorum(facts, newest) {
+        text +=
+            " The change must be told not to wait for the removed machine; data that only it held is lost.";
+        commands.push(skip_command(newest.version.saturating_add(1)));
+    }
+    commands.push(WAIT.to_owned());
+    step(text, commands)
+}
+
+/// A layout change goes on without removed nodes by itself, unless they alone could answer a read.
+fn loses_read_quorum(facts: &Facts, layout: &Layout) -> bool {
+    let quorum = read_quorum(ConsistencyMode::Consistent, layout.parameters.replication_factor);
+    let sets =
+        (0..layout.partitions()).filter_map(|partition| layout.nodes_of(Partition(partition as u16)).ok());
+    sets.into_iter().any(|set| set.iter().filter(|id| facts.is_removed(**id)).count() >= quorum)
+}

@@ -1,0 +1,90 @@
+//! Chooses the node that an invited machine contacts.
+
+use super::facts::{Facts, NodeFacts};
+use hayloft_common::config::is_host_port;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::RegistrarInfo;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+/// Name suffixes that resolve only inside one network.
+const LOCAL_SUFFIXES: [&str; 5] = [".local", ".lan", ".internal", ".home.arpa", ".localdomain"];
+
+/// From where an address can be dialled, the widest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AddressScope {
+    Public,
+    Private,
+    Loopback,
+}
+
+impl AddressScope {
+    /// `None` if `address` cannot be dialled, or cannot be written into a token.
+    pub(crate) fn of(address: &str) -> Option<Self> {
+        if !is_host_port(address) || address.contains(|c: char| c == ',' || !c.is_ascii_graphic()) {
+            return None;
+        }
+        let Ok(socket) = address.parse::<SocketAddr>() else {
+            let host = address.rsplit_once(':')?.0.trim_end_matches('.').to_ascii_lowercase();
+            return Some(if host == "localhost" {
+                Self::Loopback
+            } else if !host.contains('.') || LOCAL_SUFFIXES.iter().any(|suffix| host.ends_with(suffix)) {
+                Self::Private
+            } else {
+                Self::Public
+            });
+        };
+        let ip = socket.ip().to_canonical();
+        let is_private = match ip {
+            // 100.64.0.0/10 is carrier-grade NAT.
+            IpAddr::V4(ip) => {
+                ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..128, ..])
+            }
+            IpAddr::V6(ip) => ip.is_unique_local() || ip.is_unicast_link_local(),
+        };
+        match ip {
+            _ if ip.is_unspecified() => None,
+            _ if ip.is_loopback() => Some(Self::Loopback),
+            _ if is_private => Some(Self::Private),
+            _ => Some(Self::Public),
+        }
+    }
+}
+
+/// How many members dial a node directly, and how many have failed to.
+fn witnesses(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
+    let direct = facts.links_to(id).filter(|(_, link)| link.connected && link.via.is_none()).count();
+    let failed =
+        facts.links_to(id).filter(|(_, link)| link.via.is_some() || link.dial_error.is_some()).count();
+    (direct, failed + usize::from(node.via.is_some()))
+}
+
+/// The best connected member whose port is not known to be closed. `gateways` are the names of machines with a gateway.
+///
+/// With `addresses`, it is the node that announces one of them, or else the node on this gateway's machine.
+pub(crate) fn choose_registrar(
+    facts: &Facts,
+    gateways: &BTreeSet<&str>,
+    addresses: &[String],
+) -> Option<RegistrarInfo> {
+    let members = || {
+        let usable = facts.nodes.iter().filter(|(_, node)| node.connected && !node.removed);
+        usable.filter_map(|(id, node)| Some((*id, node, node.machine.as_deref()?)))
+    };
+    let ranked = members().filter_map(|(id, node, name)| {
+        let address = node.address.as_ref()?;
+        let (direct, failed) = witnesses(facts, id, node);
+        let rank = (AddressScope::of(address)?, direct == 0, failed, !gateways.contains(name), !node.beside);
+        (direct > 0 || failed == 0).then_some((rank, id, name, address))
+    });
+    let best = ranked.min();
+    let info = |id, name: &str, addresses| RegistrarInfo { id, name: name.to_owned(), addresses };
+    if addresses.is_empty() {
+        return best.map(|(_, id, name, address)| info(id, name, vec![address.clone()]));
+    }
+    let rank = |(id, node, _): &(NodeId, &NodeFacts, &str)| {
+        let is_announced = node.address.as_ref().is_some_and(|address| addresses.contains(address));
+        (!is_announced, !node.beside, best.is_none_or(|(_, best, ..)| best != *id))
+    };
+    members().min_by_key(rank).map(|(id, _, name)| info(id, name, addresses.to_vec()))
+}

@@ -1,0 +1,95 @@
+//! What cutting a storage node off for good would break.
+//!
+//! A removal cannot be undone, so a node that is down is judged like one that is up: it may hold the copy that is needed.
+
+use super::facts::Facts;
+use super::next_steps::{copies_for, has_majority};
+use super::routes::{list_ends, sole_bridges};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ConsistencyMode, write_quorum};
+use hayloft_proto::admin::NodeState;
+use std::collections::BTreeSet;
+
+const ADD_A_BRIDGE: &str =
+    "First open the RPC port of another machine, or add a bridge with `hayloft invite NAME --bridge`.";
+
+/// Each risk, with what to do instead; none if the removal is safe.
+pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
+    data_risk(facts, node).into_iter().chain(bridge_risk(facts, node)).collect()
+}
+
+fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
+    let layout = &facts.layout;
+    if !layout.has_role(node) {
+        return None;
+    }
+    if layout.is_changing() {
+        return Some(
+            "A layout change is under way, and may still need this machine's copies. First run `hayloft layout wait`."
+                .to_owned(),
+        );
+    }
+    let copies = layout.current.parameters.replication_factor;
+    // The weaker modes still need these quorums to move data.
+    let quorum = write_quorum(ConsistencyMode::Consistent, copies);
+    let others = layout.current.roles.keys().copied().filter(|id| *id != node);
+    let unfit: BTreeSet<NodeId> = others.filter(|id| facts.state(*id) != NodeState::Up).collect();
+    if copies <= quorum {
+        let effect = if copies == 1 {
+            "It holds the only copy of some data, which would be lost."
+        } else {
+            "The layout keeps 2 copies and a write needs both, so writes would fail."
+        };
+        let stuck = if has_majority(facts, |id| id == node) {
+            ""
+        } else {
+            " The layout could never be changed again, because that needs a majority of its nodes."
+        };
+        return Some(format!("{effect}{stuck} {}", drain_advice(facts, node)));
+    }
+    let lacks_quorum =
+        |set: Vec<NodeId>| set.iter().filter(|id| **id != node && !unfit.contains(id)).count() < quorum;
+    let partitions = layout.current.partitions_of(node).into_iter();
+    let at_risk =
+        partitions.filter(|partition| layout.current.nodes_of(*partition).is_ok_and(lacks_quorum)).count();
+    let effect = if at_risk > 0 {
+        format!("{at_risk} partitions would have no quorum, and could lose recent writes")
+    } else if !has_majority(facts, |id| id == node || unfit.contains(&id)) {
+        "Too few nodes would be left to agree on the next layout".to_owned()
+    } else {
+        return None;
+    };
+    let names: Vec<String> = unfit.iter().map(|id| facts.name(*id)).collect();
+    Some(format!(
+        "{effect}, because other nodes are down or incomplete: {}. First repair or replace them; see `hayloft status`.",
+        names.join(", ")
+    ))
+}
+
+fn drain_advice(facts: &Facts, node: NodeId) -> String {
+    let mut roles = facts.staged.apply_to(facts.layout.newest());
+    roles.remove(&node);
+    match copies_for(facts.layout.newest().parameters.replication_factor, roles.len()) {
+        None => "First add another machine with `hayloft invite`.".to_owned(),
+        Some(copies) => format!(
+            "First move its data while it is running: `hayloft layout remove {}`, `hayloft layout apply --copies {copies}`, \
+             `hayloft layout wait`.",
+            facts.argument(node)
+        ),
+    }
+}
+
+fn bridge_risk(facts: &Facts, node: NodeId) -> Option<String> {
+    if let Some(pairs) = sole_bridges(facts).get(&node) {
+        return Some(format!("It is the only bridge between {}. {ADD_A_BRIDGE}", list_ends(facts, pairs)));
+    }
+    // While a bridge is down, no report shows who depends on it.
+    let others = || facts.nodes.iter().filter(|(id, other)| **id != node && !other.removed);
+    let is_last_address =
+        facts.nodes.get(&node)?.address.is_some() && others().all(|(_, other)| other.address.is_none());
+    (is_last_address && others().count() > 1).then(|| {
+        format!(
+            "It is the only machine with an address, so the others could not reach each other. {ADD_A_BRIDGE}"
+        )
+    })
+}

@@ -1,0 +1,182 @@
+//! CreateInvitation.
+
+use super::{FULL_SCOPE, conflict, gateway_machines, list};
+use crate::admin::health::{AddressScope, choose_registrar, is_plain_name};
+use crate::admin::state::Holder;
+use crate::admin::{Admin, AdminError};
+use crate::http::date;
+use hayloft_common::config::size::format_duration;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, RegistrarInfo};
+use hayloft_proto::roster::{
+    Grant, Invitation, MAX_ENTRIES_TO_INVITE, MAX_NAME, MemberRole, Roster, RosterMember, Statement, Token,
+};
+use hayloft_proto::trust::TrustError;
+use std::time::Duration;
+
+const DEFAULT_LIFETIME: Duration = Duration::from_hours(24);
+const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
+/// Each makes the token longer.
+const MAX_ADDRESSES: usize = 4;
+
+/// Checks what does not depend on the cluster, and returns the grant and its lifetime.
+fn validate(request: &CreateInvitation) -> Result<(Grant, Duration), AdminError> {
+    if !is_plain_name(&request.name) || request.name.len() > MAX_NAME {
+        return Err(AdminError::bad(format!(
+            "the machine's name is invalid: use up to {MAX_NAME} letters, digits, hyphens, underscores and dots, and start with a letter or digit"
+        )));
+    }
+    let zone = request.zone.clone().unwrap_or_else(|| request.name.clone());
+    let grant =
+        Grant { name: request.name.clone(), zone, storage: !request.bridge_only, gateway: request.gateway };
+    if !grant.is_valid() || grant.zone.trim() != grant.zone {
+        return Err(AdminError::bad(format!(
+            "the zone is invalid: use 1 to {MAX_NAME} bytes, without control characters or spaces at either end"
+        )));
+    }
+    let lifetime = request.expires_in_secs.map_or(DEFAULT_LIFETIME, Duration::from_secs);
+    if lifetime.is_zero() || lifetime > MAX_LIFETIME {
+        return Err(AdminError::bad(format!(
+            "an invitation must last between 1s and {}",
+            format_duration(MAX_LIFETIME)
+        )));
+    }
+    if request.addresses.len() > MAX_ADDRESSES
+        || request.addresses.iter().any(|address| AddressScope::of(address).is_none())
+    {
+        return Err(AdminError::bad(format!(
+            "the address is invalid: give up to {MAX_ADDRESSES} as HOST:PORT, such as paris.example.org:3901"
+        )));
+    }
+    Ok((grant, lifetime))
+}
+
+fn check_roster(roster: &Roster, grant: &Grant) -> Result<(), AdminError> {
+    if !roster.is_secret_retired() {
+        let text = "machines cannot be invited while rpc_secret is accepted: finish the conversion with `hayloft init --existing --finish`";
+        return Err(conflict("ConversionUnfinished", text));
+    }
+    if roster.entries().len() >= MAX_ENTRIES_TO_INVITE {
+        let text = format!(
+            "no more machines can be invited: the roster has reached {MAX_ENTRIES_TO_INVITE} entries"
+        );
+        return Err(conflict("RosterFull", text));
+    }
+    // A gateway that is added to a member keeps the member's name, so that one removal revokes both keys.
+    let name = &grant.name;
+    let gains_gateway =
+        |member: &RosterMember| grant.gateway && member.name == *name && member.role != MemberRole::Gateway;
+    if roster.members().any(|member| member.name.eq_ignore_ascii_case(name) && !gains_gateway(member)) {
+        let text = format!(
+            "a machine named `{name}` is already a member: choose another name, or first run `hayloft remove {name}`"
+        );
+        return Err(conflict("MachineAlreadyExists", text));
+    }
+    Ok(())
+}
+
+fn address_warning(registrar: &RegistrarInfo) -> Option<String> {
+    let from = match registrar.addresses.iter().filter_map(|address| AddressScope::of(address)).min()? {
+        AddressScope::Public => return None,
+        AddressScope::Private => "the same network or VPN",
+        AddressScope::Loopback => "the same machine, or through a tunnel",
+    };
+    Some(format!(
+        "The token names {}, which can be reached only from {from}.",
+        registrar.addresses.join(", ")
+    ))
+}
+
+impl Admin {
+    pub(in crate::admin) async fn create_invitation(
+        &self,
+        holder: &Holder,
+        request: CreateInvitation,
+    ) -> Result<CreatedInvitation, AdminError> {
+        holder.require(FULL_SCOPE, "invite a machine, which gains access to all data")?;
+        let (mut grant, lifetime) = validate(&request)?;
+        let (roster, facts) = self.refresh().await;
+        let roster = roster.ok_or(TrustError::NoRoster)?;
+        check_roster(&roster, &grant)?;
+        let member = roster.members().find(|member| member.name == grant.name);
+        if let Some(member) = member.filter(|_| request.zone.is_none()) {
+            grant.zone.clone_from(&member.zone);
+        }
+        let registrar = choose_registrar(&facts, &gateway_machines(&roster), &request.addresses).ok_or_else(|| {
+            let text = "no connected node has an address that a new machine could reach: start one, or forward a node's RPC port \
+                        and set its rpc_public_addr, or give the address with --address (`addresses`)";
+            conflict("NoRegistrar", text)
+        })?;
+        let earlier: Vec<&Invitation> = list::unused(&roster)
+            .map(|invited| &invited.invitation)
+            .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&grant.name))
+            .collect();
+        let expires_ms = self.announcer.wall_millis().saturating_add(lifetime.as_millis() as u64);
+        let mut created = CreatedInvitation {
+            id: None,
+            token: None,
+            name: grant.name.clone(),
+            zone: grant.zone.clone(),
+            gateway: grant.gateway,
+            bridge_only: !grant.storage,
+            expires: date::iso(expires_ms),
+            replaces: earlier.iter().map(|earlier| earlier.key).collect(),
+            needs_recovery_key: grant.gateway || earlier.iter().any(|earlier| earlier.grant.gateway),
+            warnings: address_warning(&registrar).into_iter().collect(),
+            registrar,
+        };
+        created.warnings.extend(member.map(|member| {
+            format!("{} is a member already. To add the gateway, run the command on that machine with --no-storage.", member.name)
+        }));
+        if request.dry_run {
+            return Ok(created);
+        }
+        if created.needs_recovery_key {
+            let text = "only the recovery key can invite a machine with a gateway, or replace such an invitation: use `hayloft invite`";
+            return Err(conflict("NeedsRecoveryKey", text));
+        }
+        let (random, registrar) = (self.membership.cluster().env().random_bytes(), created.registrar.id);
+        let token = Token::new(random, roster.authority().root, created.registrar.addresses.clone());
+        let key = token.key().id();
+        if !created.replaces.is_empty() {
+            self.trust().sign(&roster.removal(created.replaces.clone()))?;
+        }
+        self.trust().sign(&Statement::Invite(Invitation { key, grant, registrar, expires_ms }))?;
+        let unconfirmed = self.deliver_roster().await.unconfirmed;
+        let failure = |id: NodeId| unconfirmed.iter().find(|node| node.id == id);
+        if let Some(node) = failure(registrar) {
+            return Err(AdminError::unavailable(format!(
+                "node {} did not save the invitation ({}): try again",
+                node.name, node.error
+            )));
+        }
+        created.warnings.extend(earlier.iter().filter_map(|earlier| failure(earlier.registrar)).map(
+            |node| format!("Node {} has not yet heard that the earlier token is cancelled.", node.name),
+        ));
+        Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..created })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_validated() {
+        let named = |name: &str| CreateInvitation { name: name.into(), ..CreateInvitation::default() };
+        let (grant, lifetime) = validate(&named("lyon-2.home")).unwrap();
+        assert_eq!((grant.zone.as_str(), grant.storage, lifetime), ("lyon-2.home", true, DEFAULT_LIFETIME));
+        let invalid =
+            ["", "-x", "a b", "a;b", "é", &"a".repeat(MAX_NAME + 1)].map(named).into_iter().chain([
+                CreateInvitation { zone: Some(String::new()), ..named("a") },
+                CreateInvitation { zone: Some("a\nb".into()), ..named("a") },
+                CreateInvitation { expires_in_secs: Some(0), ..named("a") },
+                CreateInvitation { expires_in_secs: Some(u64::MAX), ..named("a") },
+                CreateInvitation { addresses: vec!["no-port".into()], ..named("a") },
+                CreateInvitation { addresses: vec!["a:1".into(); MAX_ADDRESSES + 1], ..named("a") },
+            ]);
+        for request in invalid {
+            assert!(validate(&request).is_err(), "{request:?}");
+        }
+    }
+}

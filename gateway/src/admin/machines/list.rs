@@ -1,0 +1,199 @@
+//! Groups the roster's keys into machines, and finds the machine or invitation that an operator names.
+
+use crate::http::date;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{Machine, OpenInvitation};
+use hayloft_proto::roster::{InvitationState, Invited, MemberRole, Roster, RosterMember};
+use std::collections::BTreeMap;
+
+/// The shortest key prefix that is unlikely to be a word or a typing error.
+const MIN_KEY_DIGITS: usize = 8;
+
+/// What a name means.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Machine(Machine),
+    /// With the keys that are still open; none if all were cancelled.
+    Invitation {
+        name: String,
+        keys: Vec<NodeId>,
+    },
+}
+
+/// Why a name means no single machine.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FindError {
+    #[error("no machine or invitation has that name or key: see `hayloft machines`")]
+    Unknown,
+    #[error("several machines match: name one by its key: {}", .0.join(", "))]
+    Ambiguous(Vec<String>),
+}
+
+pub(super) fn keys_of(machine: &Machine) -> impl Iterator<Item = NodeId> + use<> {
+    machine.node.into_iter().chain(machine.gateway)
+}
+
+/// All machines, removed ones too, in order of name.
+pub(super) fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine> {
+    let mut by_name: BTreeMap<(&str, bool), Vec<&RosterMember>> = BTreeMap::new();
+    for member in roster.members().chain(roster.removed_members()) {
+        by_name.entry((member.name.as_str(), roster.is_removed(member.id))).or_default().push(member);
+    }
+    let is_gateway = |member: &&&RosterMember| member.role == MemberRole::Gateway;
+    let mut groups = Vec::new();
+    for members in by_name.into_values() {
+        let gateways = members.iter().filter(is_gateway).count();
+        if gateways <= 1 && members.len() - gateways <= 1 {
+            groups.push(members);
+            continue;
+        }
+        // Several machines share the name. The keys of each were added by the same entries.
+        let mut by_credential: BTreeMap<Vec<u8>, Vec<&RosterMember>> = BTreeMap::new();
+        for member in members {
+            by_credential.entry(roster.credential(member.id)).or_default().push(member);
+        }
+        groups.extend(by_credential.into_values());
+    }
+    let machine = |members: Vec<&RosterMember>| {
+        let (first, node) = (members.first()?, members.iter().find(|member| !is_gateway(member)));
+        Some(Machine {
+            name: first.name.clone(),
+            zone: node.unwrap_or(first).zone.clone(),
+            node: node.map(|node| node.id),
+            gateway: members.iter().find(is_gateway).map(|gateway| gateway.id),
+            bridge_only: node.is_some_and(|node| node.role == MemberRole::Bridge),
+            removed: roster.is_removed(first.id),
+            is_up: members.iter().all(|member| is_up(member.id)),
+        })
+    };
+    groups.into_iter().filter_map(machine).collect()
+}
+
+/// The invitations that are neither used nor cancelled, expired ones too.
+pub(super) fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
+    roster.invitations().filter(|invited| invited.state == InvitationState::Open)
+}
+
+pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitation> {
+    let shown = |Invited { invitation, .. }: &Invited| OpenInvitation {
+        id: invitation.key,
+        name: invitation.grant.name.clone(),
+        zone: invitation.grant.zone.clone(),
+        gateway: invitation.grant.gateway,
+        bridge_only: !invitation.grant.storage,
+        expires: date::iso(invitation.expires_ms),
+        expired: invitation.expires_ms <= now_ms,
+    };
+    let mut all: Vec<OpenInvitation> = unused(roster).map(shown).collect();
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+/// Members come first, then open invitations, then what was removed already, so that a removal can be repeated.
+pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
+    let prefix = text.to_ascii_lowercase();
+    let is_meant = |name: &str, key: NodeId| {
+        name.eq_ignore_ascii_case(text)
+            || prefix.len() >= MIN_KEY_DIGITS && key.to_string().starts_with(&prefix)
+    };
+    let matching = machines(roster, |_| false)
+        .into_iter()
+        .filter(|machine| keys_of(machine).any(|key| is_meant(&machine.name, key)));
+    let (mut removed, mut members): (Vec<Machine>, Vec<Machine>) =
+        matching.partition(|machine| machine.removed);
+    if members.len() > 1 {
+        return Err(FindError::Ambiguous(
+            members.iter().filter_map(|machine| keys_of(machine).next()).map(|key| key.short()).collect(),
+        ));
+    }
+    let invitation = |state: InvitationState| {
+        let in_state =
+            roster.invitations().filter(|invited| invited.state == state).map(|invited| &invited.invitation);
+        let found: Vec<_> =
+            in_state.filter(|invitation| is_meant(&invitation.grant.name, invitation.key)).collect();
+        let keys =
+            found.iter().map(|invitation| invitation.key).filter(|key| !roster.is_removed(*key)).collect();
+        found.first().map(|first| Target::Invitation { name: first.grant.name.clone(), keys })
+    };
+    members
+        .pop()
+        .map(Target::Machine)
+        .or_else(|| invitation(InvitationState::Open))
+        .or_else(|| removed.pop().map(Target::Machine))
+        .or_else(|| invitation(InvitationState::Cancelled))
+        .ok_or(FindError::Unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_proto::roster::{Grant, Invitation, MachineKeys, RecoveryKey, Statement};
+
+    fn id(byte: u8) -> NodeId {
+        NodeId([byte; 32])
+    }
+
+    fn grant(name: &str) -> Grant {
+        Grant { name: name.into(), zone: "z".into(), storage: true, gateway: true }
+    }
+
+    fn add(name: &str, node: Option<u8>, gateway: Option<u8>) -> Statement {
+        Statement::Add(grant(name), MachineKeys { node: node.map(id), gateway: gateway.map(id) })
+    }
+
+    fn roster(statements: &[Statement]) -> Roster {
+        let key = RecoveryKey::new([1; 20]);
+        statements
+            .iter()
+            .fold(Roster::new(key.authority()), |roster, next| roster.signed(next, &key.root_key()).unwrap())
+    }
+
+    fn remove(keys: &[u8]) -> Statement {
+        Statement::Remove { keys: keys.iter().copied().map(id).collect(), keep: [].into() }
+    }
+
+    fn found(roster: &Roster, text: &str) -> Vec<NodeId> {
+        match find(roster, text).unwrap() {
+            Target::Machine(machine) => keys_of(&machine).collect(),
+            Target::Invitation { keys, .. } => keys,
+        }
+    }
+
+    #[test]
+    fn a_name_means_all_its_keys_and_a_key_prefix_resolves_duplicates() {
+        let roster = roster(&[
+            add("paris", Some(1), None),
+            add("paris", None, Some(2)),
+            add("pi", Some(3), Some(4)),
+            add("pi", Some(5), None),
+        ]);
+        assert_eq!(machines(&roster, |_| true).len(), 3);
+        assert_eq!(found(&roster, "Paris"), [id(1), id(2)]);
+        assert!(matches!(find(&roster, "pi"), Err(FindError::Ambiguous(keys)) if keys.len() == 2));
+        assert_eq!(found(&roster, "04040404"), [id(3), id(4)]);
+        for text in ["0404040", "par", ""] {
+            assert_eq!(find(&roster, text), Err(FindError::Unknown), "{text}");
+        }
+    }
+
+    #[test]
+    fn what_is_current_comes_before_what_was_removed() {
+        let invite = |name, key| {
+            Statement::Invite(Invitation {
+                key: id(key),
+                grant: grant(name),
+                registrar: id(9),
+                expires_ms: 1,
+            })
+        };
+        let mut statements = vec![add("lyon", Some(1), None), remove(&[1]), invite("nice", 4), remove(&[4])];
+        assert!(
+            matches!(find(&roster(&statements), "lyon"), Ok(Target::Machine(machine)) if machine.removed)
+        );
+        assert_eq!(found(&roster(&statements), "nice"), []);
+        statements.push(invite("lyon", 2));
+        assert_eq!(found(&roster(&statements), "lyon"), [id(2)]);
+        statements.push(add("lyon", Some(3), None));
+        assert_eq!(found(&roster(&statements), "lyon"), [id(3)]);
+    }
+}

@@ -1,0 +1,249 @@
+//! The roster's endpoints: listing machines, importing what the recovery key has signed, inviting and removing.
+
+mod invite;
+mod list;
+mod remove;
+
+use super::health::Facts;
+use super::overview::DOWN_AFTER_SECS;
+use super::state::Holder;
+use super::{Admin, AdminError};
+use crate::domain::DomainError;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired};
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{ImportRoster, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode};
+use hayloft_proto::message::membership::GatewayInfo;
+use hayloft_proto::roster::{MemberRole, Roster, RosterError, Statement};
+use hayloft_proto::trust::{Trust, TrustError};
+use http::StatusCode;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A new member can obtain all data, and a first roster decides who owns the cluster. So no narrower scope may add either.
+const FULL_SCOPE: &str = "*";
+
+fn conflict(code: &'static str, message: impl Into<String>) -> AdminError {
+    AdminError::new(StatusCode::CONFLICT, code, message)
+}
+
+impl From<RosterError> for AdminError {
+    fn from(error: RosterError) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "InvalidRoster", error.to_string())
+    }
+}
+
+impl From<TrustError> for AdminError {
+    fn from(error: TrustError) -> Self {
+        match error {
+            TrustError::Roster(error) => error.into(),
+            TrustError::NoRoster => conflict("NoRoster", error.to_string()),
+            TrustError::NotEnrolled => conflict("NeedsRecoveryKey", error.to_string()),
+            other => Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", other.to_string()),
+        }
+    }
+}
+
+fn decode_base64(text: &str) -> Result<Vec<u8>, AdminError> {
+    BASE64.decode(text).map_err(|_| AdminError::bad("`roster` is not standard base 64"))
+}
+
+fn gateway_machines(roster: &Roster) -> BTreeSet<&str> {
+    roster
+        .members()
+        .filter(|member| member.role == MemberRole::Gateway)
+        .map(|member| member.name.as_str())
+        .collect()
+}
+
+impl Admin {
+    fn trust(&self) -> &Arc<Trust> {
+        self.membership.cluster().pool().trust()
+    }
+
+    /// The name of the machine with this key, removed or not.
+    pub(super) fn machine_name(&self, id: NodeId) -> Option<String> {
+        let roster = self.trust().roster()?;
+        let member = roster.member(id).or_else(|| roster.removed_members().find(|member| member.id == id));
+        member.map(|member| member.name.clone())
+    }
+
+    /// Collects the rosters and reports of all nodes, so that a decision rests on the present state.
+    async fn refresh(&self) -> (Option<Arc<Roster>>, Facts) {
+        // Nodes that fail here are reported by the delivery that follows a change.
+        futures::future::join(self.membership.sync_roster_everywhere(), self.membership.round()).await;
+        self.monitor.poll_nodes().await;
+        (self.trust().roster(), self.monitor.facts())
+    }
+
+    /// Sends this gateway's roster to all storage nodes.
+    async fn deliver_roster(&self) -> RosterDelivery {
+        let answers = self.membership.sync_roster_everywhere().await.into_iter();
+        let mut results: BTreeMap<NodeId, Result<(), String>> =
+            answers.map(|(id, result)| (id, result.map_err(|error| error.to_string()))).collect();
+        if let Some(roster) = self.trust().roster() {
+            for member in roster.members().filter(|member| member.role != MemberRole::Gateway) {
+                results
+                    .entry(member.id)
+                    .or_insert_with(|| Err("this gateway has not heard from it".to_owned()));
+            }
+        }
+        let mut delivery = RosterDelivery::default();
+        for (id, result) in results {
+            match result {
+                Ok(()) => delivery.confirmed.push(id),
+                Err(error) => {
+                    delivery.unconfirmed.push(UnconfirmedNode { id, name: self.name_of(id), error })
+                }
+            }
+        }
+        delivery
+    }
+
+    async fn running_gateways(&self) -> Vec<GatewayInfo> {
+        let records = self.announcer.gateways(false).await.records.into_iter();
+        records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info).collect()
+    }
+
+    pub(super) async fn roster_info(&self) -> RosterInfo {
+        let ((roster, facts), gateways) =
+            futures::future::join(self.refresh(), self.running_gateways()).await;
+        let secret_retired = roster.as_ref().is_some_and(|roster| roster.is_secret_retired());
+        let mut info = RosterInfo {
+            roster: None,
+            cluster_id: self.trust().cluster(),
+            secret_retired,
+            gateway_id: self.announcer.id(),
+            machines: Vec::new(),
+            invitations: Vec::new(),
+            registrar: None,
+            using_secret: known_daemons(&facts, &gateways),
+        };
+        info.using_secret.retain(|daemon| self.trust().role_of(daemon.id) == Ok(None));
+        if let Some(roster) = roster {
+            let is_up = |id: NodeId| {
+                facts.nodes.get(&id).is_some_and(|node| node.connected)
+                    || gateways.iter().any(|gateway| gateway.id == id)
+            };
+            info.roster = Some(BASE64.encode(roster.encode()));
+            info.machines = list::machines(&roster, is_up);
+            info.machines.retain(|machine| {
+                !machine.removed || machine.node.is_some_and(|id| facts.layout.has_role(id))
+            });
+            info.invitations = list::open_invitations(&roster, self.announcer.wall_millis());
+            info.registrar = super::health::choose_registrar(&facts, &gateway_machines(&roster), &[]);
+        }
+        info
+    }
+
+    pub(super) async fn import_roster(
+        &self,
+        holder: &Holder,
+        request: ImportRoster,
+    ) -> Result<RosterDelivery, AdminError> {
+        holder.require(FULL_SCOPE, "import a roster")?;
+        let bytes = decode_base64(&request.roster)?;
+        // A node may hold a roster that this gateway has not seen, and two with different root keys never merge.
+        let (before, facts) = self.refresh().await;
+        if !facts.nodes.values().any(|node| node.connected) {
+            return Err(AdminError::unavailable(
+                "no storage node is reachable, so the roster was not imported",
+            ));
+        }
+        let after =
+            if let Some(before) = &before { before.merged(&bytes)? } else { self.first_roster(&bytes)? };
+        if after.is_secret_retired() && !before.is_some_and(|before| before.is_secret_retired()) {
+            self.check_retirement(&after, &facts)?;
+        }
+        self.trust().learn(&bytes)?;
+        Ok(self.deliver_roster().await)
+    }
+
+    fn first_roster(&self, bytes: &[u8]) -> Result<Roster, AdminError> {
+        let (roster, cluster) = (Roster::decode(bytes)?, self.membership.cluster());
+        if roster.authority().cluster != self.trust().cluster() {
+            return Err(RosterError::OtherAuthority.into());
+        }
+        if roster.members().next().is_none() {
+            return Err(AdminError::bad("the first roster must have a member"));
+        }
+        // The capability ignores nodes without a role, but they too could not read a greeting with a credential.
+        let old_nodes = self.membership.peers().into_iter().filter(|peer| {
+            Release::of(&peer.program).is_some_and(|release| release < Capability::Roster.since())
+        });
+        let mut members: BTreeSet<OldMember> = old_nodes
+            .map(|peer| OldMember::Node { id: peer.id, host: peer.hostname, version: peer.program })
+            .collect();
+        members.extend(
+            cluster.require(Capability::Roster).err().into_iter().flat_map(|refusal| refusal.members),
+        );
+        if members.is_empty() {
+            return Ok(roster);
+        }
+        let refusal = UpgradeRequired {
+            requirement: Capability::Roster.into(),
+            members: members.into_iter().collect(),
+        };
+        Err(DomainError::from(refusal).into())
+    }
+
+    /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
+    fn check_retirement(&self, roster: &Roster, facts: &Facts) -> Result<(), AdminError> {
+        let is_outside = |id: &NodeId| roster.member(*id).is_none() && !roster.is_removed(*id);
+        let nodes = facts
+            .layout
+            .storage_nodes()
+            .into_iter()
+            .filter(is_outside)
+            .map(|id| format!("node {}", self.name_of(id)));
+        let outside: Vec<String> =
+            nodes.chain(is_outside(&self.announcer.id()).then(|| "this gateway".to_owned())).collect();
+        if outside.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "rpc_secret cannot be retired, because it is still needed by {}: first run `hayloft init --existing` on each of their machines",
+            outside.join(", ")
+        );
+        Err(conflict("SecretInUse", text))
+    }
+
+    /// What an encoded roster adds to this gateway's, for the event log.
+    pub(super) fn roster_news(&self, encoded: &str) -> Vec<String> {
+        let Some(imported) = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok()) else {
+            return Vec::new();
+        };
+        let known = self.trust().roster();
+        let new =
+            imported.entries().filter(|entry| !known.as_ref().is_some_and(|known| known.contains(entry)));
+        let describe = |statement| match statement {
+            Statement::Add(grant, _) => Some(format!("add the machine \"{}\"", grant.name)),
+            Statement::Invite(invitation) => {
+                let gateway = if invitation.grant.gateway { " with a gateway" } else { "" };
+                Some(format!("invite the machine \"{}\"{gateway}", invitation.grant.name))
+            }
+            Statement::Remove { keys, .. } => Some(format!(
+                "revoke {}",
+                keys.iter().map(|key| self.name_of(*key)).collect::<Vec<_>>().join(" and ")
+            )),
+            Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
+            Statement::Admit { .. } => None,
+        };
+        new.filter_map(|entry| describe(entry.statement()?)).collect()
+    }
+}
+
+/// The known nodes and the running gateways, including those of releases that do not announce themselves.
+fn known_daemons(facts: &Facts, gateways: &[GatewayInfo]) -> Vec<SecretUser> {
+    let nodes =
+        facts.nodes.iter().map(|(id, node)| (*id, (node.hostname.clone().unwrap_or_default(), false)));
+    let gateways = gateways.iter().map(|gateway| (gateway.id, (gateway.hostname.clone(), true)));
+    let old =
+        facts.unavailable.iter().flat_map(|refusal| &refusal.members).filter_map(|member| match member {
+            OldMember::Gateway { id, host } => Some((*id, (host.clone(), true))),
+            OldMember::Node { .. } => None,
+        });
+    let all: BTreeMap<NodeId, (String, bool)> = nodes.chain(gateways).chain(old).collect();
+    all.into_iter().map(|(id, (hostname, is_gateway))| SecretUser { id, hostname, is_gateway }).collect()
+}
