@@ -1,6 +1,7 @@
 //! The commands of `hayloft` other than the two daemons, neither of which this crate links.
 //!
-//! [`ctl`] calls the admin API of any gateway through [`client`]. [`dev`] runs a whole cluster on this machine, and
+//! [`ctl`] calls the admin API of any gateway through [`client`]. [`setup`] makes this machine a member of a cluster.
+//! [`dev`] runs a whole cluster on this machine, and
 //! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
 //! reads and writes key-value items, and [`rotate_secret`] rotates the cluster secret. All of them share one HTTP
 //! client ([`http`]) and one request signer ([`sigv4`]).
@@ -16,4 +17,5 @@ pub mod lock;
 pub mod recovery_key;
 pub mod rotate_secret;
 pub mod s3;
+pub mod setup;
 pub mod sigv4;

@@ -29,7 +29,8 @@ pub enum RecoveryKeyError {
 /// The key in `file`, or else in [`VARIABLE`], or else typed at a prompt. Blocks until it is typed.
 pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
     let (origin, text) = if let Some(file) = file {
-        let text = read_secret_file(file, false).map_err(|error| RecoveryKeyError::File(error.to_string()))?;
+        let text =
+            read_secret_file(file, false).map_err(|error| RecoveryKeyError::File(error.to_string()))?;
         (file.display().to_string(), text)
     } else if let Some(value) = std::env::var_os(VARIABLE).filter(|value| !value.is_empty()) {
         (VARIABLE.to_owned(), value.to_string_lossy().into_owned())

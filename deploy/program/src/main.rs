@@ -9,7 +9,7 @@ mod manual;
 mod reference;
 
 use clap::{Parser, Subcommand};
-use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret};
+use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret, setup};
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
 use std::ffi::OsStr;
@@ -35,6 +35,8 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    #[command(flatten)]
+    Setup(setup::Command),
     #[command(flatten)]
     Ctl(ctl::Command),
     /// Read and write key-value items (uses the K2V API and an access key)
@@ -97,6 +99,9 @@ fn main() -> ExitCode {
         }
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
+        Command::Setup(command) => {
+            wait(setup::run(command, &cli.connection)).and_then(|done| report(&cli.connection, done))
+        }
         Command::Dev(options) => wait(dev::run(options)),
         Command::Drill(options) => {
             wait(drill::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
@@ -188,6 +193,11 @@ mod tests {
     #[test]
     fn commands_parse_as_people_write_them() {
         for line in [
+            "init --address paris.example.org --zone paris --data /mnt/a --data /mnt/b --capacity 2T --json",
+            "init --existing --finish --recovery-key-file key.txt",
+            "join hl1-ABC --address [2001:db8::1]:4000 --no-start",
+            "join --token-file token.txt --no-storage --prefix /srv/lyon --s3-port 4900",
+            "recover --address paris.example.org --peer lyon.example.org:3901 --peer nantes.example.org",
             "status --json",
             "layout assign ab12 -z paris -c 1TiB -t ssd -t old",
             "layout config -r maximum --replication-factor 3",
@@ -235,8 +245,15 @@ mod tests {
             let words = std::iter::once("hayloft").chain(line.split(' '));
             assert!(Cli::try_parse_from(words).is_ok(), "{line}");
         }
-        for line in ["layout config", "bucket allow photos --key app", "key allow app", "layout assign -z a"]
-        {
+        for line in [
+            "init --finish",
+            "init --existing --data /mnt/a",
+            "join hl1-ABC --token-file f",
+            "layout config",
+            "bucket allow photos --key app",
+            "key allow app",
+            "layout assign -z a",
+        ] {
             let words = std::iter::once("hayloft").chain(line.split(' '));
             assert!(Cli::try_parse_from(words).is_err(), "{line}");
         }

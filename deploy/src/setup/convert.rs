@@ -1,0 +1,337 @@
+//! `hayloft init --existing`: converts a running cluster from `rpc_secret` to a roster, one gateway's machine at a time.
+//!
+//! Storage nodes adopt the roster while they run. A gateway must restart, because it needs a key that stays the same.
+
+use super::files::{self, Access, Files};
+use super::options::InitOptions;
+use super::outcome::Outcome;
+use super::paths::{self, Kind, NODE_KEY, Paths};
+use super::services::{self, Started};
+use super::{config, install, local_api, names, new_key};
+use crate::client::{Client, read};
+use crate::ctl::Connection;
+use crate::ctl::table::shown;
+use crate::recovery_key;
+use anyhow::Context as _;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use hayloft_common::config::{GatewayConfig, StorageConfig};
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{Endpoint, ImportRoster, Node, RosterDelivery, RosterInfo};
+use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::{
+    Authority, Grant, MachineKeys, MemberRole, RecoveryKey, Roster, SigningKey, Statement,
+};
+use hayloft_proto::roster_file::{Addresses, SavedRoster};
+use std::path::{Path, PathBuf};
+
+/// This machine's gateway, and what it says about the cluster.
+struct Gateway {
+    paths: Paths,
+    file: PathBuf,
+    config: GatewayConfig,
+    client: Client,
+    info: RosterInfo,
+    roster: Option<Roster>,
+}
+
+impl Gateway {
+    async fn ask(options: &InitOptions, connection: &Connection, paths: Paths) -> anyhow::Result<Self> {
+        let file =
+            options.config.as_deref().map_or_else(|| Ok(paths.config(Kind::Gateway)), paths::absolute)?;
+        let config = GatewayConfig::load(&file).context(
+            "`hayloft init --existing` runs on a gateway's machine, and needs its configuration (--config)",
+        )?;
+        let client = local_api::gateway(&config, connection)?;
+        let info: RosterInfo = read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?;
+        anyhow::ensure!(
+            config.rpc_secret().is_none_or(|secret| secret.cluster_id() == info.cluster_id),
+            "the gateway at {} belongs to another cluster than {}: check --admin-url and --config",
+            client.url(),
+            file.display()
+        );
+        let decode = |text: &String| anyhow::Ok(Roster::decode(&BASE64.decode(text)?)?);
+        let roster =
+            info.roster.as_ref().map(decode).transpose().context("the gateway sent an invalid roster")?;
+        Ok(Self { paths, file, config, client, info, roster })
+    }
+
+    /// Returns the nodes that have not saved the roster, each with the reason.
+    async fn import(&self, roster: &Roster) -> anyhow::Result<Vec<String>> {
+        let request = ImportRoster { roster: BASE64.encode(roster.encode()) };
+        let json = self.client.post(Endpoint::ImportRoster, &[], &request).await?;
+        let delivery: RosterDelivery = read(Endpoint::ImportRoster, &json)?;
+        Ok(delivery.unconfirmed.iter().map(|node| format!("{} ({})", node.name, node.error)).collect())
+    }
+
+    fn key_file(&self) -> PathBuf {
+        self.config.identity_file.clone().unwrap_or_else(|| self.paths.key(Kind::Gateway))
+    }
+
+    /// The storage node on this machine, if its files can be read. It only lends the gateway its name.
+    fn local_node(&self) -> Option<NodeId> {
+        let config = StorageConfig::load(&self.paths.config(Kind::Storage)).ok()?;
+        Some(Identity::load(&config.metadata_dir.join(NODE_KEY)).ok()?.id())
+    }
+}
+
+/// Adds the storage nodes and this machine's gateway to the roster, which the first run creates.
+pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
+    let paths = Paths::new(&options.machine.prefix)?;
+    let (mut files, mut outcome) = (Files::lock(&paths)?, Outcome::default());
+    let gateway = Gateway::ask(options, connection, paths).await?;
+    let key_file = gateway.key_file();
+    let mut key = files::exists(&key_file)?.then(|| Identity::load(&key_file)).transpose()?;
+    let nodes = local_api::status(&gateway.client).await?.nodes;
+    anyhow::ensure!(
+        nodes.iter().any(|node| node.is_up),
+        "the gateway reaches no storage node: see `hayloft status`"
+    );
+    let id = key.as_ref().map(Identity::id);
+    let roster = match &gateway.roster {
+        Some(roster) if id.is_some_and(|id| roster.is_removed(id)) => anyhow::bail!(
+            "this gateway was removed from the cluster: to add it again under a new key, move {} aside",
+            key_file.display()
+        ),
+        Some(roster)
+            if id.is_some_and(|id| roster.member(id).is_some()) && unlisted(roster, &nodes).is_empty() =>
+        {
+            roster.clone()
+        }
+        known => {
+            let (roster, recovery) = with_recovery_key(options, known.as_ref(), &gateway.info, &mut outcome)?;
+            make_parent(&mut files, &gateway.paths, &key_file)?;
+            install::make_key(&mut files, &key_file, &mut key)?;
+            files.keep();
+            let id = key.as_ref().context("the gateway has no key")?.id();
+            let roster = add_nodes(roster, &nodes, &recovery.root_key(), &mut outcome)?;
+            let roster = add_gateway(options, &gateway, roster, id, &recovery.root_key(), &mut outcome)?;
+            for node in gateway.import(&roster).await? {
+                outcome.warn(format!(
+                    "node {node} does not have the roster yet, and gets it when it is reachable"
+                ));
+            }
+            roster
+        }
+    };
+    let id = key.context("the gateway has no key")?.id();
+    outcome.identify(&roster, None, Some(id));
+    let is_edited = write_files(&gateway, &mut files, roster)?;
+    outcome.changes.extend(files.commit());
+    let needs_restart = is_edited || gateway.info.gateway_id != id;
+    let is_unit = !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
+    let is_restarted = needs_restart
+        && is_unit
+        && services::restart_gateway(&gateway.paths, &mut outcome).await? == Started::Yes;
+    describe(options, &gateway, needs_restart && !is_restarted, &mut outcome);
+    Ok(outcome)
+}
+
+/// The cluster's roster, or else an empty one, with the key that signs it.
+fn with_recovery_key(
+    options: &InitOptions,
+    known: Option<&Roster>,
+    info: &RosterInfo,
+    outcome: &mut Outcome,
+) -> anyhow::Result<(Roster, RecoveryKey)> {
+    let file = options.recovery_key_file.as_deref();
+    if let Some(roster) = known {
+        let key = recovery_key::read(file)?;
+        new_key::check(&key, roster.authority())?;
+        return Ok((roster.clone(), key));
+    }
+    let key = new_key::obtain(file, outcome)?;
+    Ok((Roster::new(Authority { cluster: info.cluster_id, ..key.authority() }), key))
+}
+
+/// The nodes that still connect with the secret. Once it is retired, a node can only be invited.
+fn unlisted<'a>(roster: &Roster, nodes: &'a [Node]) -> Vec<&'a Node> {
+    let is_unlisted = |node: &&Node| roster.member(node.id).is_none() && !roster.is_removed(node.id);
+    nodes.iter().filter(is_unlisted).filter(|_| !roster.is_secret_retired()).collect()
+}
+
+fn free_name(roster: &Roster, name: &str) -> String {
+    names::unique(name, |name| roster.members().any(|member| member.name.eq_ignore_ascii_case(name)))
+}
+
+fn add_nodes(
+    mut roster: Roster,
+    nodes: &[Node],
+    root: &SigningKey,
+    outcome: &mut Outcome,
+) -> anyhow::Result<Roster> {
+    for node in unlisted(&roster, nodes) {
+        let host = node.hostname.clone().unwrap_or_else(|| format!("node-{}", node.id.short()));
+        let name = free_name(&roster, &names::from_host(&host));
+        let zone = zone_or(node.role.as_ref().map(|role| role.zone.as_str()), &name);
+        outcome.say(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
+        outcome.changes.push(format!("added storage node {name} to the roster"));
+        let keys = MachineKeys { node: Some(node.id), gateway: None };
+        roster = roster
+            .signed(&Statement::Add(Grant { name, zone, storage: true, gateway: false }, keys), root)?;
+    }
+    Ok(roster)
+}
+
+fn zone_or(zone: Option<&str>, name: &str) -> String {
+    zone.map(names::zone_for_roster).filter(|zone| !zone.is_empty()).unwrap_or_else(|| name.to_owned())
+}
+
+/// A gateway beside a storage node shares its name, so that `hayloft remove` removes the whole machine.
+fn add_gateway(
+    options: &InitOptions,
+    gateway: &Gateway,
+    roster: Roster,
+    id: NodeId,
+    root: &SigningKey,
+    outcome: &mut Outcome,
+) -> anyhow::Result<Roster> {
+    if roster.member(id).is_some() {
+        return Ok(roster);
+    }
+    let has_gateway =
+        |name: &str| roster.members().any(|other| other.role == MemberRole::Gateway && other.name == name);
+    let node = gateway.local_node().and_then(|node| roster.member(node));
+    let name = match (&options.name, node) {
+        (Some(name), _) if has_gateway(name) => {
+            anyhow::bail!("a gateway is already named {name}: choose another --name")
+        }
+        (Some(name), _) => name.clone(),
+        (None, Some(node)) if !has_gateway(&node.name) => node.name.clone(),
+        (None, _) => free_name(&roster, &names::of_this_host()),
+    };
+    let zone = options.zone.as_ref().or(gateway.config.zone.as_ref()).or(node.map(|node| &node.zone));
+    let zone = zone_or(zone.map(String::as_str), &name);
+    outcome.say(format!("Added this machine's gateway as {name}."));
+    outcome.changes.push(format!("added gateway {name} to the roster"));
+    let keys = MachineKeys { node: None, gateway: Some(id) };
+    Ok(roster.signed(&Statement::Add(Grant { name, zone, storage: false, gateway: true }, keys), root)?)
+}
+
+/// Creates the gateway's usual directory if `file` belongs there. Any other directory is the user's choice.
+fn make_parent(files: &mut Files, paths: &Paths, file: &Path) -> anyhow::Result<()> {
+    if file.parent() == Some(&paths.gateway_dir()) {
+        files.state_dir(&paths.gateway_dir())?;
+    }
+    Ok(())
+}
+
+/// Writes the gateway's roster file, and names it and the key in the configuration. True if the configuration was edited.
+fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::Result<bool> {
+    let Gateway { paths, file, config, .. } = gateway;
+    let roster_file = config.roster_file.clone().unwrap_or_else(|| paths.roster(Kind::Gateway));
+    if config.roster_file.is_none() || !files::exists(&roster_file)? {
+        make_parent(files, paths, &roster_file)?;
+        files.write(
+            &roster_file,
+            &SavedRoster { roster, addresses: Addresses::new() }.encode(),
+            Access::State,
+        )?;
+        files.keep();
+    }
+    let mut lines = Vec::new();
+    lines.extend(
+        config.identity_file.is_none().then(|| config::path_line("identity_file", &gateway.key_file())),
+    );
+    lines.extend(config.roster_file.is_none().then(|| config::path_line("roster_file", &roster_file)));
+    if lines.is_empty() {
+        return Ok(false);
+    }
+    let mut edit = || {
+        let text = files::read_text(file)?.context("the file does not exist")?;
+        anyhow::Ok(files.edit(file, config::with_lines(&text, &lines)?.as_bytes())?)
+    };
+    edit().map_err(|error| {
+        anyhow::anyhow!(
+            "the gateway is in the roster, but {} could not be edited: {error}. Add these lines at its top, and restart the \
+             gateway:\n  {}",
+            file.display(),
+            lines.join("\n  ")
+        )
+    })?;
+    Ok(true)
+}
+
+fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcome: &mut Outcome) {
+    outcome.say(format!("Cluster ID: {}", outcome.cluster_id));
+    outcome.say("Keep it with the recovery key: `hayloft recover` needs both.");
+    new_key::advise(options.recovery_key_file.as_deref(), outcome);
+    if must_restart {
+        let commands = if services::is_systemd_running(&gateway.paths) {
+            vec!["systemctl restart hayloft-gateway".into()]
+        } else {
+            Vec::new()
+        };
+        outcome.show_commands("Restart this machine's gateway, so that it uses its key.", &commands);
+        outcome.start_commands = commands;
+    }
+    if gateway.info.secret_retired {
+        outcome.say("The conversion is finished: rpc_secret is no longer accepted.");
+    } else {
+        outcome.next(
+            "The secret still works. On the machine of every other gateway, run:",
+            &["hayloft init --existing".into()],
+        );
+        outcome.next("Then stop accepting the secret:", &["hayloft init --existing --finish".into()]);
+    }
+}
+
+/// Retires the secret, unless that would cut off a node or a gateway.
+pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
+    let gateway = Gateway::ask(options, connection, Paths::new(&options.machine.prefix)?).await?;
+    let roster = gateway
+        .roster
+        .as_ref()
+        .context("the cluster has no roster yet: run `hayloft init --existing` first")?;
+    let mut outcome = Outcome::default();
+    if !roster.is_secret_retired() {
+        let obstacles = obstacles(&gateway, roster).await?;
+        let lines: Vec<_> = obstacles.iter().map(|obstacle| shown(obstacle)).collect();
+        anyhow::ensure!(
+            lines.is_empty(),
+            "the secret is still needed, so nothing was changed:\n  {}",
+            lines.join("\n  ")
+        );
+        let key = recovery_key::read(options.recovery_key_file.as_deref())?;
+        new_key::check(&key, roster.authority())?;
+        for node in gateway.import(&roster.signed(&Statement::RetireSecret, &key.root_key())?).await? {
+            outcome.warn(format!("node {node} accepts the secret until it reaches another member"));
+        }
+        outcome.changes.push("retired rpc_secret".into());
+    }
+    outcome.identify(roster, None, Some(gateway.info.gateway_id));
+    outcome.say(
+        "The conversion is finished: rpc_secret is no longer accepted. Add machines with `hayloft invite`.",
+    );
+    outcome.say("");
+    outcome.say("To delete the secret, on each machine:");
+    outcome.say("  1. Remove rpc_secret_file or rpc_secret from storage.toml and gateway.toml.");
+    outcome.say(
+        "  2. In its place in storage.toml, name the file `roster` in that node's metadata_dir. By default:",
+    );
+    outcome.say(format!("       {}", config::path_line("roster_file", &gateway.paths.roster(Kind::Storage))));
+    outcome.say("  3. Delete the secret's file. No restart is needed.");
+    Ok(outcome)
+}
+
+/// Who would be cut off, each with what to do.
+async fn obstacles(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<String>> {
+    let mut obstacles = Vec::new();
+    for user in &gateway.info.using_secret {
+        let (name, id) = (&user.hostname, user.id.short());
+        obstacles.push(if user.is_gateway {
+            format!("the gateway on {name} ({id}) uses it: run `hayloft init --existing` there, and restart that gateway")
+        } else {
+            format!("node {name} ({id}) is not in the roster: run `hayloft init --existing` again")
+        });
+    }
+    if gateway.config.roster_file.is_none() && obstacles.is_empty() {
+        obstacles.push("this gateway has no roster_file: run `hayloft init --existing` again".into());
+    }
+    for node in gateway.import(roster).await? {
+        obstacles.push(format!(
+            "node {node} has not confirmed the roster: bring it back, or remove it with `hayloft remove`"
+        ));
+    }
+    Ok(obstacles)
+}

@@ -1,0 +1,209 @@
+//! Checks the data directories of a new node and measures their free space, before a token or a recovery key is used.
+
+use super::files::{Files, User, failed, read_text};
+use super::options::MachineOptions;
+use super::outcome::Outcome;
+use super::paths::{self, Paths};
+use super::services;
+use hayloft_common::config::size::human_size;
+use rustix::fs::{Access, access, statvfs};
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// What the storage unit cannot write: ProtectHome, ProtectSystem, PrivateTmp and PrivateDevices.
+const SANDBOXED: [&str; 10] =
+    ["home", "root", "run/user", "usr", "boot", "efi", "etc", "tmp", "var/tmp", "dev"];
+/// Where disks are usually mounted.
+const MOUNT_DIRS: [&str; 2] = ["mnt", "media"];
+
+#[derive(Debug, thiserror::Error)]
+enum DiskError {
+    #[error("the parent directory of {} does not exist: check the path, and that the disk is mounted", .0.display())]
+    NoParent(PathBuf),
+    #[error("{} is on {}, which /etc/fstab lists but which is not mounted: mount it first", dir.display(), mount.display())]
+    NotMounted { dir: PathBuf, mount: PathBuf },
+    #[error(
+        "{} is not empty: it contains {entry:?}. Choose an empty directory, such as a new one on the same disk",
+        dir.display()
+    )]
+    NotEmpty { dir: PathBuf, entry: std::ffi::OsString },
+    #[error("{} and {} overlap: give each data directory its own place, apart from the metadata", .0.display(), .1.display())]
+    Overlap(PathBuf, PathBuf),
+    #[error(
+        "the systemd unit does not let the storage node write below /{area}, so it cannot use {}: choose another directory, \
+         or bind-mount this one at a path such as /srv/hayloft",
+        dir.display()
+    )]
+    Sandboxed { dir: PathBuf, area: &'static str },
+    #[error(
+        "the user hayloft cannot reach {}, because it may not enter {}: run `chmod o+x` on that directory, or choose another",
+        dir.display(), closed.display()
+    )]
+    Closed { dir: PathBuf, closed: PathBuf },
+    #[error("{0}. If that is intended, say how much space to offer with --capacity")]
+    Doubtful(String),
+    #[error("the data disks have no free space: free some, or choose another disk with --data")]
+    Full,
+}
+
+/// The checked data directories of a node.
+pub(super) struct Disks {
+    pub(super) dirs: Vec<PathBuf>,
+    pub(super) capacity: u64,
+}
+
+/// A data directory that may not exist yet.
+struct Place {
+    dir: PathBuf,
+    /// Without symbolic links.
+    real: PathBuf,
+    /// `real`, or its nearest ancestor that exists.
+    existing: PathBuf,
+    device: u64,
+}
+
+impl Place {
+    fn of(dir: PathBuf) -> anyhow::Result<Self> {
+        let ancestor = dir.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&dir);
+        let existing = ancestor.canonicalize().map_err(failed("resolve", ancestor))?;
+        let real = existing.join(dir.strip_prefix(ancestor)?).components().collect();
+        let device = fs::metadata(&existing).map_err(failed("access", &existing))?.dev();
+        Ok(Self { dir, real, existing, device })
+    }
+}
+
+/// Changes nothing.
+pub(super) fn check(
+    paths: &Paths,
+    options: &MachineOptions,
+    files: &Files,
+    outcome: &mut Outcome,
+) -> anyhow::Result<Disks> {
+    let mut dirs = options.data.iter().map(|dir| paths::absolute(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+    if dirs.is_empty() {
+        dirs.push(paths.data_dir());
+    }
+    let (root, metadata) = (Place::of(paths.prefix().to_owned())?, Place::of(paths.metadata_dir())?);
+    let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
+    let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
+    let (mut places, mut doubts, mut free) = (Vec::<Place>::new(), Vec::new(), 0_u64);
+    for dir in &dirs {
+        let place = Place::of(dir.clone())?;
+        let is_below = |area: &&str| place.real.starts_with(root.real.join(area));
+        if let Some(mount) = unmounted.iter().find(|mount| place.real.starts_with(mount)) {
+            anyhow::bail!(DiskError::NotMounted { dir: dir.clone(), mount: mount.clone() });
+        }
+        if let Some(area) = SANDBOXED.into_iter().find(is_below).filter(|_| is_sandboxed) {
+            anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
+        }
+        let overlaps =
+            |other: &&Place| other.real.starts_with(&place.real) || place.real.starts_with(&other.real);
+        if let Some(other) = places.iter().chain([&metadata]).find(overlaps) {
+            anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
+        }
+        check_directory(&place, paths)?;
+        if let Some(user) = files.service_user() {
+            check_reachable(&place, &root.real, user)?;
+        }
+        if MOUNT_DIRS.iter().any(is_below) && place.device == root.device {
+            doubts.push(format!(
+                "{} is on the root file system, so its disk may not be mounted",
+                dir.display()
+            ));
+        }
+        if let Some(other) = places.iter().find(|other| other.device == place.device) {
+            let (first, second) = (other.dir.display(), dir.display());
+            doubts.push(format!("{first} and {second} are on one file system, so a disk may not be mounted"));
+        } else {
+            let space = statvfs(&place.existing).map_err(|error| failed("measure", dir)(error.into()))?;
+            free = free.saturating_add(space.f_bavail.saturating_mul(space.f_frsize));
+        }
+        places.push(place);
+    }
+    for doubt in doubts {
+        anyhow::ensure!(options.capacity.is_some(), DiskError::Doubtful(doubt));
+        outcome.warn(doubt);
+    }
+    let capacity = options.capacity.or_else(|| three_digits(free)).ok_or(DiskError::Full)?;
+    if capacity > free {
+        outcome.warn(format!(
+            "the capacity is {}, but only {} are free",
+            human_size(capacity),
+            human_size(free)
+        ));
+    }
+    Ok(Disks { dirs, capacity })
+}
+
+fn check_directory(place: &Place, paths: &Paths) -> anyhow::Result<()> {
+    let dir = &place.dir;
+    if place.real == place.existing {
+        for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
+            let entry = entry.map_err(failed("list", dir))?.file_name();
+            anyhow::ensure!(entry == "lost+found", DiskError::NotEmpty { dir: dir.clone(), entry });
+        }
+    } else if place.real.parent() != Some(&place.existing) && dir.parent() != Some(&paths.storage_dir()) {
+        anyhow::bail!(DiskError::NoParent(dir.clone()));
+    }
+    let writable = access(&place.existing, Access::WRITE_OK | Access::EXEC_OK);
+    Ok(writable.map_err(|error| failed("write to", &place.existing)(error.into()))?)
+}
+
+/// The directory itself will be the user's, so only its ancestors matter.
+fn check_reachable(place: &Place, root: &Path, user: User) -> anyhow::Result<()> {
+    for parent in place.existing.ancestors().filter(|path| *path != place.real && !root.starts_with(path)) {
+        let found = fs::metadata(parent).map_err(failed("access", parent))?;
+        let search = match (found.uid() == user.uid, found.gid() == user.gid) {
+            (true, _) => 0o100,
+            (false, true) => 0o010,
+            (false, false) => 0o001,
+        };
+        let closed = DiskError::Closed { dir: place.dir.clone(), closed: parent.to_owned() };
+        anyhow::ensure!(found.mode() & search != 0, closed);
+    }
+    Ok(())
+}
+
+/// The mount points in `fstab` that have nothing mounted on them.
+fn unmounted(fstab: &str, root: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    // A system without /proc cannot tell.
+    let Some(mounts) = read_text(Path::new("/proc/self/mounts"))? else { return Ok(Vec::new()) };
+    let listed = mount_points(fstab).filter_map(|point| Some(root.join(point.strip_prefix("/").ok()?)));
+    let resolved = listed.map(|point| point.canonicalize().unwrap_or(point));
+    Ok(resolved
+        .filter(|point| point != root && mount_points(&mounts).all(|mounted| mounted != *point))
+        .collect())
+}
+
+/// The second column of a table in the format of fstab(5).
+fn mount_points(table: &str) -> impl Iterator<Item = PathBuf> {
+    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines.filter_map(|line| line.split_whitespace().nth(1)).map(|point| point.replace(r"\040", " ").into())
+}
+
+/// Rounds down; `None` for 0.
+fn three_digits(bytes: u64) -> Option<u64> {
+    let unit = 10_u64.pow(bytes.checked_ilog10()?.saturating_sub(2));
+    Some(bytes / unit * unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_points_are_read_without_comments() {
+        let fstab =
+            " # UUID=0 /old ext4\n\nUUID=1\t/mnt/my\\040disk  ext4 nofail 0 2\n/swap none swap sw 0 0\n";
+        assert!(mount_points(fstab).eq(["/mnt/my disk", "none"].map(PathBuf::from)));
+        let root = Path::new("/nowhere");
+        assert_eq!(unmounted(&format!("{fstab}UUID=2 / ext4\n"), root).unwrap(), [root.join("mnt/my disk")]);
+        assert!(unmounted("proc /proc proc\n", Path::new("/")).unwrap().is_empty());
+    }
+
+    #[test]
+    fn free_space_is_rounded_down() {
+        assert_eq!([0, 7, 1_999_999].map(three_digits), [None, Some(7), Some(1_990_000)]);
+    }
+}

@@ -1,0 +1,279 @@
+//! Writes a machine's files: whole or not at all, durably, and with the owner that the services need.
+//!
+//! Only one command at a time can change a machine. What a command has created is removed again if it fails before
+//! [`Files::keep`], so that a refused token leaves nothing behind.
+
+use super::paths::Paths;
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown,
+};
+use std::path::{Path, PathBuf};
+
+/// The user and group of the systemd units.
+const SERVICE_USER: &str = "hayloft";
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FileError {
+    #[error("cannot {action} {}: {reason}{}", path.display(), advice(reason))]
+    Io { action: &'static str, path: PathBuf, reason: io::Error },
+    #[error("another hayloft command is setting up this machine: wait for it to finish, then try again")]
+    Busy,
+}
+
+fn advice(reason: &io::Error) -> &'static str {
+    if reason.kind() == io::ErrorKind::PermissionDenied && !rustix::process::geteuid().is_root() {
+        ". Run this command with sudo, or choose a directory of your own with --prefix"
+    } else {
+        ""
+    }
+}
+
+pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+    move |reason| FileError::Io { action, path: path.to_owned(), reason }
+}
+
+/// `None` if there is no such file.
+pub(super) fn read_text(path: &Path) -> Result<Option<String>, FileError> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).map_err(failed("read", path)),
+    }
+}
+
+pub(super) fn exists(path: &Path) -> Result<bool, FileError> {
+    path.try_exists().map_err(failed("access", path))
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct User {
+    pub(super) uid: u32,
+    pub(super) gid: u32,
+}
+
+impl User {
+    fn find(passwd: &str, name: &str) -> Option<Self> {
+        passwd.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+            [found, _, uid, gid, ..] if found == name => {
+                Some(Self { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
+            }
+            _ => None,
+        })
+    }
+}
+
+/// Who may use a file.
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// The services read it, and only root changes it.
+    Config,
+    /// It belongs to the services alone.
+    State,
+}
+
+pub(super) struct Files {
+    /// `None` if there is no such user, or if this process cannot give files away.
+    service_user: Option<User>,
+    config_dir: PathBuf,
+    /// The open configuration directory. It is locked as soon as it exists.
+    lock: Option<File>,
+    /// In order of creation.
+    created: Vec<PathBuf>,
+    written: Vec<PathBuf>,
+}
+
+impl Files {
+    /// Changes nothing. Call it before reading the machine's state.
+    pub(super) fn lock(paths: &Paths) -> Result<Self, FileError> {
+        let passwd =
+            if rustix::process::geteuid().is_root() { read_text(&paths.at("etc/passwd"))? } else { None };
+        let config_dir = paths.config_dir();
+        Ok(Self {
+            service_user: passwd.and_then(|passwd| User::find(&passwd, SERVICE_USER)),
+            lock: exists(&config_dir)?.then(|| lock_dir(&config_dir)).transpose()?,
+            config_dir,
+            created: Vec::new(),
+            written: Vec::new(),
+        })
+    }
+
+    pub(super) fn service_user(&self) -> Option<User> {
+        self.service_user
+    }
+
+    /// Creates the configuration directory if it is missing, and locks it.
+    pub(super) fn begin(&mut self) -> Result<(), FileError> {
+        let dir = self.config_dir.clone();
+        if self.lock.is_none() {
+            self.create_parents(&dir)?;
+            match self.create_dir(&dir, 0o750) {
+                Err(FileError::Io { reason, .. }) if reason.kind() == io::ErrorKind::AlreadyExists => {
+                    return Err(FileError::Busy);
+                }
+                created => created?,
+            }
+            self.lock = Some(lock_dir(&dir)?);
+        }
+        chown(&dir, None, self.service_user.map(|user| user.gid)).map_err(failed("set the group of", &dir))
+    }
+
+    /// Creates a directory for the services, or gives them an existing one.
+    pub(super) fn state_dir(&mut self, dir: &Path) -> Result<(), FileError> {
+        if !exists(dir)? {
+            self.create_parents(dir)?;
+            self.create_dir(dir, 0o700)?;
+        }
+        let Some(User { uid, gid }) = self.service_user else { return Ok(()) };
+        if fs::metadata(dir).map_err(failed("access", dir))?.uid() == uid {
+            return Ok(());
+        }
+        chown(dir, Some(uid), Some(gid)).map_err(failed("give the user hayloft the directory", dir))
+    }
+
+    fn create_parents(&mut self, dir: &Path) -> Result<(), FileError> {
+        let missing: Vec<&Path> = dir.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
+        missing.into_iter().rev().try_for_each(|parent| self.create_dir(parent, 0o755))
+    }
+
+    fn create_dir(&mut self, dir: &Path, mode: u32) -> Result<(), FileError> {
+        DirBuilder::new().mode(mode).create(dir).map_err(failed("create", dir))?;
+        self.created.push(dir.to_owned());
+        // The umask may have removed rights that the services need.
+        fs::set_permissions(dir, Permissions::from_mode(mode))
+            .and_then(|()| sync_parent(dir))
+            .map_err(failed("create", dir))
+    }
+
+    /// Creates or replaces a file.
+    pub(super) fn write(&mut self, path: &Path, content: &[u8], access: Access) -> Result<(), FileError> {
+        let (uid, gid) = self.service_user.map(|user| (user.uid, user.gid)).unzip();
+        let (mode, uid) = match access {
+            Access::Config => (0o640, None),
+            Access::State => (0o600, uid),
+        };
+        let is_new = !exists(path)?;
+        replace(path, content, mode, uid, gid).map_err(failed("write", path))?;
+        self.created.extend(is_new.then(|| path.to_owned()));
+        self.written.push(path.to_owned());
+        Ok(())
+    }
+
+    /// Replaces the content of a file, and keeps its owner, its mode and links to it.
+    pub(super) fn edit(&mut self, path: &Path, content: &[u8]) -> Result<(), FileError> {
+        let edit = |target: PathBuf| {
+            let old = fs::metadata(&target)?;
+            replace(&target, content, old.mode() & 0o7777, Some(old.uid()), Some(old.gid()))
+        };
+        path.canonicalize().and_then(edit).map_err(failed("write", path))?;
+        self.written.push(path.to_owned());
+        Ok(())
+    }
+
+    /// Keeps what was created so far, even if the command fails.
+    pub(super) fn keep(&mut self) {
+        self.created.clear();
+    }
+
+    /// Keeps everything, and describes the changes.
+    pub(super) fn commit(&mut self) -> Vec<String> {
+        self.keep();
+        self.written.drain(..).map(|path| format!("wrote {}", path.display())).collect()
+    }
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        for path in self.created.iter().rev() {
+            // The command is failing with another error, and its next run reuses whatever is left.
+            let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
+        }
+    }
+}
+
+fn lock_dir(dir: &Path) -> Result<File, FileError> {
+    let file = File::options().read(true).open(dir).map_err(failed("open", dir))?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(FileError::Busy),
+        Err(error) => Err(failed("lock", dir)(error.into())),
+    }
+}
+
+pub(super) fn remove(path: &Path) -> Result<(), FileError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(path)).map_err(failed("remove", path)),
+    }
+}
+
+/// The owner is set before the file gets its name, so that no crash leaves a file that the services cannot read.
+fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+    let draft = path.with_added_extension("new");
+    if let Err(error) = fs::remove_file(&draft)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+    fchown(&file, uid, gid)?;
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(&draft, path)?;
+    sync_parent(path)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::options().read(true).open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_user_is_found_by_its_whole_name() {
+        let passwd = "hayloft2:x:1:1::/:/bin/sh\nbroken\nhayloft:x:990:991:Hayloft:/var/lib/hayloft:/usr/sbin/nologin\n";
+        assert_eq!(User::find(passwd, "hayloft"), Some(User { uid: 990, gid: 991 }));
+        assert_eq!(User::find(passwd, "hay"), None);
+    }
+
+    #[test]
+    fn a_failed_command_removes_only_what_it_created_since_the_last_keep() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path()).unwrap();
+        let mut files = Files::lock(&paths).unwrap();
+        files.begin().unwrap();
+        files.write(&paths.admin_token(), b"token", Access::Config).unwrap();
+        files.keep();
+        files.write(&paths.admin_token(), b"other", Access::Config).unwrap();
+        files.state_dir(&paths.metadata_dir()).unwrap();
+        files.write(&paths.first_layout(), b"1", Access::State).unwrap();
+        drop(files);
+        assert!(paths.admin_token().exists() && !paths.at("var").exists());
+    }
+
+    #[test]
+    fn only_one_command_changes_a_machine() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path()).unwrap();
+        let (mut first, mut second) = (Files::lock(&paths).unwrap(), Files::lock(&paths).unwrap());
+        first.begin().unwrap();
+        assert!(matches!(second.begin(), Err(FileError::Busy)));
+        assert!(matches!(Files::lock(&paths), Err(FileError::Busy)));
+    }
+
+    #[test]
+    fn an_edit_keeps_the_mode_and_follows_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        fs::write(&file, "old").unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o604)).unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        Files::lock(&Paths::new(dir.path()).unwrap()).unwrap().edit(&link, b"new").unwrap();
+        assert_eq!(fs::read(&file).unwrap(), b"new");
+        assert!(link.is_symlink() && fs::metadata(&file).unwrap().mode() & 0o777 == 0o604);
+    }
+}

@@ -1,0 +1,187 @@
+//! `hayloft init`: creates a cluster whose first member is this machine.
+
+use super::files::{self, Access};
+use super::install::{Daemons, Installer, Membership};
+use super::options::InitOptions;
+use super::outcome::{Outcome, word};
+use super::services::{self, Started};
+use super::{local_api, names, network, new_key};
+use crate::client::Client;
+use crate::ctl::Connection;
+use crate::recovery_key;
+use anyhow::Context as _;
+use hayloft_common::config::size::human_size;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{
+    ApplyClusterLayout, Endpoint, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
+};
+use hayloft_proto::roster::{Grant, InvitationState, Roster, Statement};
+use hayloft_proto::roster_file::{Addresses, SavedRoster};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+/// For daemons that the user may have started just before this command.
+const START_WAIT: Duration = Duration::from_secs(10);
+const LAYOUT_TIMEOUT: Duration = Duration::from_mins(1);
+const BOTH: Daemons = Daemons { node: true, gateway: true };
+
+pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
+    let mut installer = Installer::open(&options.machine)?;
+    check_founder(options, &installer)?;
+    let is_new = installer.machine.daemons().len() < 2;
+    if is_new {
+        create(options, &mut installer)?;
+    }
+    let started = installer.start().await?;
+    let is_applied = first_layout(options, &mut installer, started, is_new).await?;
+    describe(options, &mut installer, is_applied);
+    Ok(installer.outcome)
+}
+
+/// Refuses a machine that came into its cluster in another way than by `init`.
+fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Result<()> {
+    let machine = &installer.machine;
+    let Some(roster) = &machine.roster else { return Ok(()) };
+    let has_joined = roster
+        .invitations()
+        .any(|invited| matches!(invited.state, InvitationState::Used(keys) if machine.holds(keys)));
+    let has_both = [machine.node.id(), machine.gateway.id()]
+        .iter()
+        .all(|id| id.and_then(|id| roster.member(id)).is_some());
+    anyhow::ensure!(
+        has_both && !has_joined,
+        "this machine belongs to cluster {} as {}, and `hayloft init` would create another. {}",
+        roster.authority().cluster,
+        machine.name(),
+        machine.start_over()
+    );
+    match options.recovery_key_file.as_deref().filter(|file| file.exists()) {
+        Some(file) => new_key::check(&recovery_key::read(Some(file))?, roster.authority()),
+        None => Ok(()),
+    }
+}
+
+fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
+    let address = installer.address();
+    anyhow::ensure!(
+        address.is_some() || installer.machine.node.config.is_some(),
+        "a new cluster needs --address: the DNS name or IP address at which the other sites will reach this machine"
+    );
+    let plan = installer.plan(BOTH, &[])?;
+    let roster = if let Some(roster) = installer.machine.roster.clone() {
+        installer.make_keys(&plan)?;
+        roster
+    } else {
+        let key = new_key::obtain(options.recovery_key_file.as_deref(), &mut installer.outcome)?;
+        let keys = installer.make_keys(&plan)?;
+        let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
+        let pending = installer.machine.paths.first_layout();
+        installer.files.write(&pending, capacity.to_string().as_bytes(), Access::State)?;
+        let name = options.name.clone().unwrap_or_else(names::of_this_host);
+        let zone = options.zone.clone().unwrap_or_else(|| name.clone());
+        let add = Statement::Add(Grant { name, zone, storage: true, gateway: true }, keys.public());
+        Roster::new(key.authority())
+            .signed(&add, &key.root_key())?
+            .signed(&Statement::RetireSecret, &key.root_key())?
+    };
+    let member = installer.machine.node.id().and_then(|id| roster.member(id));
+    let zone = member.context("the storage node's key is not in its roster")?.zone.clone();
+    let saved = SavedRoster { roster, addresses: Addresses::new() };
+    installer
+        .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
+}
+
+/// Applies the first layout if it is pending and the daemons run. False if it is still pending.
+async fn first_layout(
+    options: &InitOptions,
+    installer: &mut Installer<'_>,
+    started: Started,
+    is_new: bool,
+) -> anyhow::Result<bool> {
+    let Installer { machine, outcome, .. } = installer;
+    let pending = machine.paths.first_layout();
+    let Some(text) = files::read_text(&pending)? else { return Ok(true) };
+    let capacity = options.machine.capacity.or(text.trim().parse().ok());
+    let capacity = capacity.with_context(|| format!("{} is damaged: give --capacity", pending.display()))?;
+    outcome.capacity = Some(capacity);
+    let (config, node) =
+        machine.gateway.config.as_ref().zip(machine.node.id()).context("a daemon is not set up")?;
+    let client = local_api::gateway(config, &Connection::default())?;
+    let answers = async || Ok(client.health().await?);
+    if started == Started::LeftToUser && (is_new || local_api::retry(START_WAIT, answers).await.is_err()) {
+        return Ok(false);
+    }
+    let role = NodeRole { zone: outcome.zone.clone(), capacity: Some(capacity), tags: Vec::new() };
+    local_api::retry(LAYOUT_TIMEOUT, async || apply(&client, node, &role).await)
+        .await
+        .context("cannot apply the first layout; check the logs of both daemons, then repeat this command")?;
+    files::remove(&pending)?;
+    outcome.changes.push("applied the first layout".into());
+    outcome.start_commands.clear();
+    Ok(true)
+}
+
+/// Succeeds once the cluster has a layout and serves requests.
+async fn apply(client: &Client, id: NodeId, role: &NodeRole) -> anyhow::Result<()> {
+    let status = local_api::status(client).await?;
+    anyhow::ensure!(
+        status.nodes.iter().any(|node| node.id == id && node.is_up),
+        "the storage node is not up"
+    );
+    if status.layout_version == 0 {
+        let parameters = LayoutParameters {
+            zone_redundancy: Some(ZoneRedundancy::Maximum),
+            replication_factor: Some(1),
+            partition_bits: None,
+        };
+        let roles = vec![RoleChange::Assign { id, role: role.clone() }];
+        client
+            .post(
+                Endpoint::UpdateClusterLayout,
+                &[],
+                &UpdateClusterLayout { roles, parameters: Some(parameters) },
+            )
+            .await?;
+        client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
+    }
+    let (health, said) = client.health().await?;
+    anyhow::ensure!(health.is_success(), "the gateway is not ready: {said}");
+    Ok(())
+}
+
+fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bool) {
+    let Installer { machine, outcome, .. } = installer;
+    outcome.layout_applied = Some(is_applied);
+    outcome.say(format!(
+        "This machine is {}, in zone {} of cluster {}.",
+        outcome.name, outcome.zone, outcome.cluster_id
+    ));
+    new_key::advise(options.recovery_key_file.as_deref(), outcome);
+    if let Some(capacity) = outcome.capacity.filter(|_| is_applied) {
+        outcome
+            .say(format!("The cluster is running, with {} and one copy of its data.", human_size(capacity)));
+    }
+    let bind =
+        machine.node.config.as_ref().and_then(|config| config.rpc_bind_addr.parse::<SocketAddr>().ok());
+    if let Some((address, bind)) = outcome.address.clone().zip(bind) {
+        let port = address.rsplit(':').next().unwrap_or_default();
+        outcome.say(if network::is_private(&address) {
+            format!("Other machines will dial {address}, which works only inside this network or VPN.")
+        } else {
+            format!(
+                "Other sites will dial {address}. On your router, forward TCP port {port} to port {} of this machine.",
+                bind.port()
+            )
+        });
+    }
+    if is_applied {
+        outcome.next("To add a machine:", &["hayloft invite NAME".into()]);
+    } else {
+        services::describe(&machine.daemons(), outcome);
+        let prefix = machine.paths.prefix();
+        let again =
+            if prefix == Path::new("/") { String::new() } else { format!(" --prefix {}", word(prefix)) };
+        outcome.next("Then apply the first layout:", &[format!("hayloft init{again}")]);
+    }
+}

@@ -1,0 +1,215 @@
+//! The steps that `init`, `join` and `recover` share: check the machine, make its keys, and write its rosters and configuration.
+
+use super::config;
+use super::disks::{self, Disks};
+use super::files::{self, Access, Files};
+use super::machine::Machine;
+use super::network::{self, Ports};
+use super::options::MachineOptions;
+use super::outcome::Outcome;
+use super::paths::{self, Kind, Paths};
+use super::services::{self, Started};
+use hayloft_common::config::read_secret_file;
+use hayloft_common::env::Env;
+use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::{MachineKeys, SigningKey};
+use hayloft_proto::roster_file::SavedRoster;
+
+/// Which daemons a command sets up.
+#[derive(Clone, Copy)]
+pub(super) struct Daemons {
+    pub(super) node: bool,
+    pub(super) gateway: bool,
+}
+
+/// What the checks have found: only the daemons that still lack a configuration are set up.
+pub(super) struct Plan {
+    daemons: Daemons,
+    /// `Some` if the node is set up.
+    disks: Option<Disks>,
+    sets_up_gateway: bool,
+}
+
+impl Plan {
+    /// `Some` if the node is set up.
+    pub(super) fn capacity(&self) -> Option<u64> {
+        self.disks.as_ref().map(|disks| disks.capacity)
+    }
+}
+
+/// The private keys of the daemons that a command sets up.
+pub(super) struct Keys {
+    pub(super) node: Option<SigningKey>,
+    pub(super) gateway: Option<SigningKey>,
+}
+
+impl Keys {
+    pub(super) fn public(&self) -> MachineKeys {
+        MachineKeys {
+            node: self.node.as_ref().map(SigningKey::id),
+            gateway: self.gateway.as_ref().map(SigningKey::id),
+        }
+    }
+}
+
+/// How the machine fits into its cluster.
+pub(super) struct Membership<'a> {
+    pub(super) saved: &'a SavedRoster,
+    pub(super) zone: &'a str,
+    pub(super) public_addr: Option<&'a str>,
+    pub(super) peers: &'a [String],
+}
+
+/// One run of a command on this machine.
+pub(super) struct Installer<'a> {
+    options: &'a MachineOptions,
+    pub(super) ports: Ports,
+    pub(super) files: Files,
+    pub(super) machine: Machine,
+    pub(super) outcome: Outcome,
+}
+
+impl<'a> Installer<'a> {
+    /// Locks and reads the machine.
+    pub(super) fn open(options: &'a MachineOptions) -> anyhow::Result<Self> {
+        let paths = Paths::new(&options.prefix)?;
+        let files = Files::lock(&paths)?;
+        let machine = Machine::read(paths)?;
+        Ok(Self { options, ports: Ports::new(options), files, machine, outcome: Outcome::default() })
+    }
+
+    /// `--address`, with its port.
+    pub(super) fn address(&self) -> Option<String> {
+        self.options.address.as_ref().map(|address| address.with_default_port(self.ports.rpc.port()))
+    }
+
+    /// Checks disks, ports and addresses. It changes nothing.
+    pub(super) fn plan(&mut self, daemons: Daemons, peers: &[String]) -> anyhow::Result<Plan> {
+        let (Machine { paths, node, gateway, .. }, ports) = (&self.machine, self.ports);
+        let (mut disks, mut listeners) = (None, Vec::new());
+        if daemons.node && node.config.is_none() {
+            disks = Some(disks::check(paths, self.options, &self.files, &mut self.outcome)?);
+            listeners.extend([(ports.rpc, "--rpc-port"), (ports.metrics, "--metrics-port")]);
+            if let Some(address) = self.address().filter(|address| network::is_loopback(address))
+                && let Some(peer) = peers.iter().find(|peer| !network::is_loopback(peer))
+            {
+                anyhow::bail!(
+                    "{peer} cannot dial {address}: give --address an address that other machines reach"
+                );
+            }
+        }
+        let sets_up_gateway = daemons.gateway && gateway.config.is_none();
+        if sets_up_gateway {
+            listeners.extend([(ports.s3, "--s3-port"), (ports.admin, "--admin-port")]);
+            if files::exists(&paths.admin_token())? {
+                read_secret_file(&paths.admin_token(), false)?;
+            }
+        }
+        network::check_free(&listeners)?;
+        Ok(Plan { daemons, disks, sets_up_gateway })
+    }
+
+    /// Creates the directories, and the keys that are missing. They are durable when it returns.
+    pub(super) fn make_keys(&mut self, plan: &Plan) -> anyhow::Result<Keys> {
+        let (Machine { paths, node, gateway, .. }, files) = (&mut self.machine, &mut self.files);
+        if let Some(disks) = &plan.disks {
+            files.begin()?;
+            for dir in [paths.storage_dir(), paths.metadata_dir()].iter().chain(&disks.dirs) {
+                files.state_dir(dir)?;
+            }
+            make_key(files, &paths.key(Kind::Storage), &mut node.key)?;
+        }
+        if plan.sets_up_gateway {
+            files.begin()?;
+            files.state_dir(&paths.gateway_dir())?;
+            make_key(files, &paths.key(Kind::Gateway), &mut gateway.key)?;
+        }
+        Ok(Keys {
+            node: node.key.as_ref().filter(|_| plan.daemons.node).map(Identity::signing_key),
+            gateway: gateway.key.as_ref().filter(|_| plan.daemons.gateway).map(Identity::signing_key),
+        })
+    }
+
+    /// Writes the rosters, then the configuration, whose presence says that a daemon is set up.
+    pub(super) fn write(&mut self, plan: &Plan, membership: &Membership<'_>) -> anyhow::Result<()> {
+        let (Machine { paths, node, .. }, files, ports) = (&self.machine, &mut self.files, self.ports);
+        let Membership { saved, zone, public_addr, peers } = *membership;
+        let mut texts = Vec::new();
+        let mut node_bind = node.config.as_ref().map(|config| config.rpc_bind_addr.clone());
+        if let Some(Disks { dirs, .. }) = &plan.disks {
+            let storage =
+                config::Storage { data: dirs, rpc: ports.rpc, metrics: ports.metrics, public_addr, peers };
+            texts.push((Kind::Storage, storage.text(paths)));
+            node_bind = Some(ports.rpc.to_string());
+        }
+        if plan.sets_up_gateway {
+            let local = node_bind.as_deref().map(network::from_this_machine);
+            let peers: Vec<String> = local.into_iter().chain(peers.iter().cloned()).collect();
+            let gateway = config::Gateway { zone, s3: ports.s3, admin: ports.admin, peers: &peers };
+            texts.push((Kind::Gateway, gateway.text(paths)));
+            if !files::exists(&paths.admin_token())? {
+                let token = hex::encode(Env::real().random_bytes::<32>());
+                files.write(&paths.admin_token(), token.as_bytes(), Access::Config)?;
+            }
+        }
+        for (kind, _) in &texts {
+            files.keep();
+            files.write(&paths.roster(*kind), &saved.encode(), Access::State)?;
+        }
+        for (kind, text) in &texts {
+            files.keep();
+            files.write(&paths.config(*kind), text.as_bytes(), Access::Config)?;
+        }
+        self.outcome.changes.extend(files.commit());
+        self.machine = Machine::read(paths.clone())?;
+        Ok(())
+    }
+
+    /// Starts the daemons if it may, and records who this machine is.
+    pub(super) async fn start(&mut self) -> anyhow::Result<Started> {
+        self.warn_of_ignored_options()?;
+        let Machine { paths, node, gateway, roster } = &self.machine;
+        if let Some(roster) = roster {
+            let node_id = node.id().filter(|_| node.config.is_some());
+            self.outcome.identify(roster, node_id, gateway.id().filter(|_| gateway.config.is_some()));
+        }
+        self.outcome.address = node.config.as_ref().and_then(|config| config.rpc_public_addr.clone());
+        services::start(paths, &self.files, &self.machine.daemons(), self.options.no_start, &mut self.outcome)
+            .await
+    }
+
+    fn warn_of_ignored_options(&mut self) -> anyhow::Result<()> {
+        let Some(config) = &self.machine.node.config else { return Ok(()) };
+        let file = self.machine.paths.config(Kind::Storage);
+        let mut ignored = Vec::new();
+        if self.address().is_some_and(|address| config.rpc_public_addr != Some(address)) {
+            ignored.push(("--address", "rpc_public_addr"));
+        }
+        let dirs =
+            self.options.data.iter().map(|dir| paths::absolute(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        if dirs.iter().any(|dir| config.data_dir.iter().all(|known| known.path != *dir)) {
+            ignored.push(("--data", "data_dir"));
+        }
+        for (option, key) in ignored {
+            self.outcome.warn(format!(
+                "{option} is ignored, because the node is set up already: change `{key}` in {}, and restart the node",
+                file.display()
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Fills `key` if it is empty.
+pub(super) fn make_key(
+    files: &mut Files,
+    path: &std::path::Path,
+    key: &mut Option<Identity>,
+) -> anyhow::Result<()> {
+    if key.is_none() {
+        let new = Identity::generate()?;
+        files.write(path, new.to_pem().as_bytes(), Access::State)?;
+        *key = Some(new);
+    }
+    Ok(())
+}

@@ -1,0 +1,284 @@
+//! `hayloft join`: makes this machine a member with an invitation's token.
+
+use super::files::{self, failed};
+use super::install::{Daemons, Installer, Membership};
+use super::local_api;
+use super::machine::Machine;
+use super::network::{self, PortTest};
+use super::options::JoinOptions;
+use super::outcome::Outcome;
+use super::paths::Kind;
+use super::services::{self, Started};
+use crate::client::Client;
+use anyhow::Context as _;
+use hayloft_common::config::size::human_size;
+use hayloft_common::env::Env;
+use hayloft_proto::identity::Identity;
+use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Offer};
+use hayloft_proto::roster::{Grant, InvitationState, MemberRole, Roster, Token};
+use hayloft_proto::secure::tls::TlsSecure;
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
+/// Bytes that are read of a token's file.
+const MAX_TOKEN_FILE: u64 = 16 << 10;
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What the test of the RPC port has shown.
+struct Reachability {
+    verified: Option<String>,
+    lan: Option<SocketAddr>,
+}
+
+pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
+    let token = read_token(options)?;
+    let mut installer = Installer::open(&options.machine)?;
+    let machine = &installer.machine;
+    if let Some(roster) = &machine.roster {
+        anyhow::ensure!(
+            token.is_for(roster.authority().root),
+            "this machine belongs to cluster {} as {}, but the token is for another cluster. {}",
+            roster.authority().cluster,
+            machine.name(),
+            machine.start_over()
+        );
+    }
+    if machine.is_removed() {
+        return Err(explain(JoinRefusal::Removed.into(), machine));
+    }
+    let is_new = !has_joined(machine, &token);
+    let reachability = if is_new { admit(options, &mut installer, token).await? } else { None };
+    if installer.start().await? == Started::Yes && is_new {
+        await_contact(&mut installer).await?;
+    }
+    describe(&mut installer, reachability, is_new);
+    Ok(installer.outcome)
+}
+
+fn read_token(options: &JoinOptions) -> anyhow::Result<Token> {
+    let text = if let Some(token) = &options.token {
+        token.expose().to_owned()
+    } else if let Some(path) = &options.token_file {
+        let mut bytes = Vec::new();
+        let file = std::fs::File::options().read(true).open(path);
+        file.and_then(|file| file.take(MAX_TOKEN_FILE).read_to_end(&mut bytes))
+            .map_err(failed("read", path))?;
+        String::from_utf8_lossy(&bytes).into_owned()
+    } else {
+        std::env::var(TOKEN_VARIABLE).ok().filter(|text| !text.is_empty()).with_context(|| {
+            format!("no token is given: pass the one from `hayloft invite` as an argument, with --token-file, or in {TOKEN_VARIABLE}")
+        })?
+    };
+    Ok(text.parse()?)
+}
+
+/// Whether an earlier run with this token has written all files. A repeated command then needs no network.
+fn has_joined(machine: &Machine, token: &Token) -> bool {
+    let invited = machine.roster.as_ref().and_then(|roster| roster.invitation(token.key().id()));
+    let Some(InvitationState::Used(keys)) = invited.map(|invited| invited.state) else { return false };
+    machine.holds(keys)
+        && (keys.node.is_none() || machine.node.config.is_some())
+        && (keys.gateway.is_none() || machine.gateway.config.is_some())
+}
+
+/// Uses the token and writes the files. `None` if no node was set up.
+async fn admit(
+    options: &JoinOptions,
+    installer: &mut Installer<'_>,
+    token: Token,
+) -> anyhow::Result<Option<Reachability>> {
+    let (env, peers) = (Env::real(), token.addresses.clone());
+    let applicant =
+        Applicant { env: env.clone(), secure: Arc::new(TlsSecure::new(&Identity::generate()?)?), token };
+    let offer = applicant.inspect().await?;
+    let grant = &offer.invitation.grant;
+    let plan = installer.plan(daemons(options, &offer, &installer.machine)?, &peers)?;
+    let (address, bind) = (installer.address(), installer.ports.rpc);
+    let keys = installer.make_keys(&plan)?;
+    let observed = offer.observed.parse::<SocketAddr>().ok();
+    let observed = observed.map(|seen| SocketAddr::new(seen.ip().to_canonical(), bind.port()).to_string());
+    let test = match address.clone().or(observed).filter(|_| plan.capacity().is_some()) {
+        Some(address) => Some(
+            PortTest::listen(&env, bind, address)
+                .await
+                .with_context(|| format!("cannot listen on {bind}"))?,
+        ),
+        None => None,
+    };
+    let capacity = plan.capacity().filter(|_| grant.storage);
+    let probe = test.as_ref().map(|test| test.probe.clone());
+    let result =
+        applicant.join(&offer, Application { node: keys.node, gateway: keys.gateway, capacity, probe }).await;
+    // Unless the registrar has refused for certain, these keys may be the only ones that can still use the token.
+    if !matches!(&result, Err(JoinError::Refused(refusal)) if !matches!(refusal, JoinRefusal::Failed(_))) {
+        installer.files.keep();
+    }
+    let joined = result.map_err(|error| explain(error, &installer.machine))?;
+    let verified = match test {
+        Some(test) => test.verified().await,
+        None => None,
+    };
+    let lan = network::lan_address(bind, &offer.address).await;
+    // A node refuses to announce a loopback address to other machines.
+    let is_local = peers.iter().all(|peer| network::is_loopback(peer));
+    let mut found = verified.clone().into_iter().chain(lan.map(|lan| lan.to_string()));
+    let public_addr = address.or_else(|| found.find(|address| is_local || !network::is_loopback(address)));
+    if plan.capacity().is_some() {
+        files::remove(&installer.machine.paths.first_layout())?;
+    }
+    let membership = Membership {
+        saved: &joined.saved,
+        zone: &grant.zone,
+        public_addr: public_addr.as_deref(),
+        peers: &peers,
+    };
+    installer.write(&plan, &membership)?;
+    installer.outcome.capacity = capacity;
+    Ok(plan.capacity().map(|_| Reachability { verified, lan }))
+}
+
+/// The daemons that join. After an interruption, they are those that were admitted.
+fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::Result<Daemons> {
+    let Grant { storage, gateway, .. } = offer.invitation.grant;
+    if let Some(keys) = offer.used_by {
+        anyhow::ensure!(machine.holds(keys), JoinRefusal::Used);
+        return Ok(Daemons { node: keys.node.is_some(), gateway: keys.gateway.is_some() });
+    }
+    anyhow::ensure!(
+        gateway || !options.no_storage,
+        "--no-storage sets up only a gateway, which this invitation does not grant: ask for one from `hayloft invite --gateway`"
+    );
+    anyhow::ensure!(
+        storage || options.machine.data.is_empty() && options.machine.capacity.is_none(),
+        "this invitation is for a bridge, which stores no data: leave out --data and --capacity"
+    );
+    Ok(Daemons { node: !options.no_storage, gateway })
+}
+
+/// Adds the way forward to refusals that are caused by this machine's old keys.
+fn explain(error: JoinError, machine: &Machine) -> anyhow::Error {
+    match error {
+        JoinError::Refused(JoinRefusal::Removed) => anyhow::anyhow!("{error}. {}", machine.start_over()),
+        JoinError::Refused(JoinRefusal::AlreadyMember) if machine.daemons() == [Kind::Storage] => {
+            anyhow::anyhow!(
+                "{error} as {}, so the token was not used. To add a gateway to it, run `hayloft join --no-storage` with a token \
+             from `hayloft invite --gateway`",
+                machine.name()
+            )
+        }
+        JoinError::Refused(JoinRefusal::AlreadyMember) => anyhow::anyhow!(
+            "{error}, so the token was not used. If an earlier join was interrupted, repeat it with its own token. {}",
+            machine.start_over()
+        ),
+        other => other.into(),
+    }
+}
+
+/// Waits until the node is connected. The token's address may be a tunnel that closes when this command ends.
+async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
+    let config = installer.machine.node.config.as_ref();
+    let Some(bind) = config.and_then(|config| config.admin.api_bind_addr.as_deref()) else { return Ok(()) };
+    let client = Client::new(&local_api::url(bind), None, None)?;
+    let is_connected = async || {
+        let (status, state) = client.health().await?;
+        anyhow::ensure!(
+            status.is_success() && !["alone", "isolated"].iter().any(|word| state.starts_with(word)),
+            state
+        );
+        Ok(())
+    };
+    if let Err(error) = local_api::retry(CONTACT_TIMEOUT, is_connected).await {
+        let text = format!(
+            "the storage node has not reached the cluster yet; see `journalctl -u hayloft-storage` ({error})"
+        );
+        installer.outcome.warn(text);
+    }
+    Ok(())
+}
+
+fn describe(installer: &mut Installer<'_>, reachability: Option<Reachability>, is_new: bool) {
+    let verb = if is_new { "Joined" } else { "Already joined" };
+    let outcome = &mut installer.outcome;
+    outcome
+        .say(format!("{verb} cluster {} as {}, in zone {}.", outcome.cluster_id, outcome.name, outcome.zone));
+    if let Some(reachability) = reachability {
+        describe_reachability(installer, &reachability);
+    }
+    let Installer { machine, outcome, .. } = installer;
+    if let Some(capacity) = outcome.capacity {
+        outcome.say(format!("This machine offers {}.", human_size(capacity)));
+    }
+    if machine.gateway.config.is_some() {
+        outcome.say(
+            "It runs a gateway: whoever controls this machine can read and change all data in the cluster.",
+        );
+    } else if outcome.capacity.is_some() {
+        outcome.say("Data is not encrypted: whoever controls this machine can read the copies on it, and the S3 secret keys.");
+    } else if is_new {
+        outcome.say("It is a bridge: it stores no data, and cannot read the connections that it carries.");
+    }
+    services::describe(&machine.daemons(), outcome);
+    if let (Some(roster), Some(_)) = (&machine.roster, outcome.capacity) {
+        let (text, command) = next_step(roster, &outcome.zone);
+        outcome.next(text, &[command.into()]);
+    }
+}
+
+fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachability) {
+    let (given, port) = (installer.address(), installer.ports.rpc.port());
+    let (file, outcome) = (installer.machine.paths.config(Kind::Storage), &mut installer.outcome);
+    let here = reachability.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
+    outcome.reachable = Some(reachability.verified.is_some());
+    match (&reachability.verified, given) {
+        (Some(address), _) if network::is_private(address) => {
+            outcome.say(format!("It is reachable at {address} inside this network. Other sites reach it through a bridge."));
+        }
+        (Some(address), Some(_)) => outcome.say(format!("It is reachable at {address}.")),
+        (Some(address), None) => outcome.say(format!(
+            "It is reachable at {address}. If that IP address can change, set rpc_public_addr in {} to a DNS name.",
+            file.display()
+        )),
+        (None, Some(address)) => outcome.warn(format!(
+            "the cluster cannot connect to {address}, so this machine is reached through a bridge for now. Check the name and \
+             the firewall, and forward that TCP port to port {port} of {here}"
+        )),
+        (None, None) => {
+            outcome.say("No open port is needed: this machine is reached through a bridge.");
+            outcome.say(format!(
+                "To connect directly, forward TCP port {port} to {here}, set rpc_public_addr in {} to your public address, \
+                 and restart the node.",
+                file.display()
+            ));
+        }
+    }
+    if outcome.capacity.is_none() && reachability.verified.is_none() {
+        outcome.warn(format!(
+            "a bridge is useful only if the other members can connect to it: open TCP port {port}"
+        ));
+    }
+}
+
+/// What the operator does after a storage node has joined in `zone`.
+fn next_step(roster: &Roster, zone: &str) -> (&'static str, &'static str) {
+    let nodes = || roster.members().filter(|member| member.role == MemberRole::Storage);
+    let zones: BTreeSet<&str> = nodes().map(|member| member.zone.as_str()).collect();
+    let is_new_zone = nodes().filter(|member| member.zone == zone).count() == 1;
+    match (zones.len(), is_new_zone) {
+        (2, true) => (
+            "It holds no data until the layout is applied. For three copies, invite a third site on a gateway's machine:",
+            "hayloft invite NAME",
+        ),
+        (3, true) => (
+            "The cluster now has three sites. To keep a copy in each, run this on a gateway's machine:",
+            "hayloft layout apply --copies 3",
+        ),
+        _ => (
+            "It holds no data until the layout is applied. To review the change, run this on a gateway's machine:",
+            "hayloft layout show",
+        ),
+    }
+}

@@ -1,0 +1,55 @@
+//! Reaches the admin ports of this machine's daemons, and waits for daemons that are starting.
+
+use super::network::from_this_machine;
+use crate::client::{Client, ClientError, read};
+use crate::ctl::Connection;
+use anyhow::Context as _;
+use hayloft_common::config::GatewayConfig;
+use hayloft_proto::admin::{ClusterStatus, Endpoint};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn url(bind: &str) -> String {
+    format!("http://{}", from_this_machine(bind))
+}
+
+/// A client of the gateway that has this configuration. Options on the command line come first, but the environment does not,
+/// because it may name another gateway.
+pub(super) fn gateway(config: &GatewayConfig, given: &Connection) -> anyhow::Result<Client> {
+    if given.admin_url.is_some() || given.cluster.is_some() {
+        return given.client();
+    }
+    let bind = config.admin.api_bind_addr.as_deref();
+    let own_token = config.admin.admin_token().filter(|_| given.admin_token_file.is_none());
+    let connection = Connection {
+        admin_url: Some(url(bind.context("the gateway has no admin port: set admin.api_bind_addr")?)),
+        admin_token: given.admin_token.clone().or(own_token.map(|token| token.expose().to_owned())),
+        admin_token_file: given.admin_token_file.clone(),
+        ..Connection::default()
+    };
+    connection.client()
+}
+
+pub(super) async fn status(client: &Client) -> Result<ClusterStatus, ClientError> {
+    read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)
+}
+
+/// Repeats `attempt` until it succeeds. After `limit` it returns the last error.
+pub(super) async fn retry<T>(
+    limit: Duration,
+    attempt: impl AsyncFn() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut last = None;
+    let attempts = async {
+        loop {
+            match attempt().await {
+                Ok(value) => return value,
+                Err(error) => last = Some(error),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let result = tokio::time::timeout(limit, attempts).await;
+    result.map_err(|_| last.unwrap_or_else(|| anyhow::anyhow!("no answer within {} s", limit.as_secs())))
+}

@@ -1,0 +1,194 @@
+//! What this machine already has. A machine with data or an edited configuration but no roster is refused, so that no command
+//! takes over what belongs to another cluster.
+
+use super::config::is_packaged;
+use super::files::{exists, read_text};
+use super::outcome::word;
+use super::paths::{Kind, NODE_KEY, Paths};
+use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig};
+use hayloft_common::id::NodeId;
+use hayloft_proto::identity::Identity;
+use hayloft_proto::roster::{MachineKeys, Roster};
+use hayloft_proto::roster_file::SavedRoster;
+use hayloft_proto::trust::cluster_of;
+use std::path::PathBuf;
+
+/// Why a machine cannot be set up as it is.
+#[derive(Debug, thiserror::Error)]
+enum MachineError {
+    #[error(
+        "this machine already has {}, of a cluster that uses rpc_secret. To convert that cluster, run `hayloft init --existing` \
+         on a gateway's machine. {start_over}",
+        found.display()
+    )]
+    UsesSecret { found: PathBuf, start_over: String },
+    #[error(
+        "this machine was set up before, but {} is missing. Restore it from a backup. {start_over}",
+        missing.display()
+    )]
+    Incomplete { missing: PathBuf, start_over: String },
+    #[error("the storage node and the gateway of this machine belong to different clusters. {0}")]
+    TwoClusters(String),
+}
+
+/// The files of one daemon.
+pub(super) struct Daemon<C> {
+    /// `None` if the file is missing or is the package's unedited one, so that it may be written.
+    pub(super) config: Option<C>,
+    pub(super) key: Option<Identity>,
+    pub(super) saved: Option<SavedRoster>,
+}
+
+impl<C> Daemon<C> {
+    pub(super) fn id(&self) -> Option<NodeId> {
+        self.key.as_ref().map(Identity::id)
+    }
+
+    /// Whether its roster has ever had its key.
+    pub(super) fn is_enrolled(&self) -> bool {
+        let known = |(id, saved): (NodeId, &SavedRoster)| {
+            saved.roster.member(id).is_some() || saved.roster.is_removed(id)
+        };
+        self.id().zip(self.saved.as_ref()).is_some_and(known)
+    }
+}
+
+pub(super) struct Machine {
+    pub(super) paths: Paths,
+    pub(super) node: Daemon<StorageConfig>,
+    pub(super) gateway: Daemon<GatewayConfig>,
+    /// The union of both daemons' rosters.
+    pub(super) roster: Option<Roster>,
+}
+
+impl Machine {
+    pub(super) fn read(paths: Paths) -> anyhow::Result<Self> {
+        let (node, gateway) = (read_node(&paths)?, read_gateway(&paths)?);
+        let roster = match (&node.saved, &gateway.saved) {
+            (Some(first), Some(second)) => {
+                let merged = first.roster.merged(&second.roster.encode());
+                Some(merged.map_err(|_| MachineError::TwoClusters(start_over(&paths)))?)
+            }
+            (first, second) => first.as_ref().or(second.as_ref()).map(|saved| saved.roster.clone()),
+        };
+        Ok(Self { paths, node, gateway, roster })
+    }
+
+    /// Whether this machine has the private halves of `keys`.
+    pub(super) fn holds(&self, keys: MachineKeys) -> bool {
+        keys.node.is_none_or(|id| self.node.id() == Some(id))
+            && keys.gateway.is_none_or(|id| self.gateway.id() == Some(id))
+    }
+
+    /// The daemons that have a configuration.
+    pub(super) fn daemons(&self) -> Vec<Kind> {
+        let node = self.node.config.as_ref().map(|_| Kind::Storage);
+        node.into_iter().chain(self.gateway.config.as_ref().map(|_| Kind::Gateway)).collect()
+    }
+
+    /// Its name in its roster.
+    pub(super) fn name(&self) -> &str {
+        let members = self.roster.iter().flat_map(|roster| roster.members().chain(roster.removed_members()));
+        let mut own = members.filter(|member| [self.node.id(), self.gateway.id()].contains(&Some(member.id)));
+        own.next().map_or("an unknown machine", |member| &member.name)
+    }
+
+    /// Whether its own roster says that it was removed. A machine that was cut off may not know.
+    pub(super) fn is_removed(&self) -> bool {
+        let mut ids = self.node.id().into_iter().chain(self.gateway.id());
+        self.roster.as_ref().is_some_and(|roster| ids.any(|id| roster.is_removed(id)))
+    }
+
+    pub(super) fn start_over(&self) -> String {
+        let metadata_dir = self.node.config.as_ref().map(|config| config.metadata_dir.clone());
+        advice_to_move(&self.paths, metadata_dir)
+    }
+}
+
+fn start_over(paths: &Paths) -> String {
+    advice_to_move(paths, None)
+}
+
+/// How to make this a new machine without deleting anything.
+fn advice_to_move(paths: &Paths, metadata_dir: Option<PathBuf>) -> String {
+    let mut all = vec![paths.config(Kind::Storage), paths.config(Kind::Gateway), paths.metadata_dir()];
+    all.extend(metadata_dir.filter(|dir| *dir != paths.metadata_dir()));
+    all.extend([paths.data_dir(), paths.gateway_dir()]);
+    let moves: Vec<String> = all.into_iter().filter(|path| path.exists()).map(move_aside).collect();
+    format!(
+        "To set it up as a new machine instead, stop its services, move its files aside, and repeat this command with empty \
+         data directories. This deletes nothing:\n{}",
+        moves.join("\n")
+    )
+}
+
+fn move_aside(path: PathBuf) -> String {
+    let names = (1..1000).map(|number| path.with_added_extension(format!("old{number}")));
+    let aside =
+        names.into_iter().find(|name| !name.exists()).unwrap_or_else(|| path.with_added_extension("old"));
+    format!("  mv {} {}", word(&path), word(&aside))
+}
+
+/// The environment is ignored, because it is this command's and not the daemon's.
+fn parse<C>(
+    paths: &Paths,
+    kind: Kind,
+    text: &str,
+    parse: fn(&str) -> Result<C, Vec<Problem>>,
+) -> Result<C, ConfigError> {
+    parse(text).map_err(|problems| ConfigError { path: paths.config(kind), problems })
+}
+
+fn load_key(path: PathBuf) -> anyhow::Result<Option<Identity>> {
+    Ok(exists(&path)?.then(|| Identity::load(&path)).transpose()?)
+}
+
+fn read_node(paths: &Paths) -> anyhow::Result<Daemon<StorageConfig>> {
+    let (file, database) = (paths.config(Kind::Storage), paths.metadata_dir().join("db"));
+    let has_data = exists(&database)?;
+    let start_over = start_over(paths);
+    // A node with data needs its configuration, even if that is the package's.
+    let Some(text) = read_text(&file)?.filter(|text| has_data || !is_packaged(Kind::Storage, text)) else {
+        anyhow::ensure!(!has_data, MachineError::Incomplete { missing: file, start_over });
+        let saved = SavedRoster::load(&paths.roster(Kind::Storage))?;
+        return Ok(Daemon { config: None, key: load_key(paths.key(Kind::Storage))?, saved });
+    };
+    if is_packaged(Kind::Storage, &text) && !exists(&paths.roster(Kind::Storage))? {
+        anyhow::bail!(MachineError::UsesSecret { found: database, start_over });
+    }
+    let config = parse(paths, Kind::Storage, &text, StorageConfig::parse)?;
+    let (key_file, saved) = (config.metadata_dir.join(NODE_KEY), SavedRoster::load(&config.roster_path())?);
+    let key = load_key(key_file.clone())?;
+    match (&saved, &key) {
+        (None, _) if config.rpc_secret().is_some() => {
+            Err(MachineError::UsesSecret { found: file, start_over })
+        }
+        (None, _) => Err(MachineError::Incomplete { missing: config.roster_path(), start_over }),
+        (_, None) => Err(MachineError::Incomplete { missing: key_file, start_over }),
+        _ => Ok(()),
+    }?;
+    cluster_of(config.rpc_secret(), saved.as_ref())?;
+    Ok(Daemon { config: Some(config), key, saved })
+}
+
+fn read_gateway(paths: &Paths) -> anyhow::Result<Daemon<GatewayConfig>> {
+    let file = paths.config(Kind::Gateway);
+    let Some(text) = read_text(&file)?.filter(|text| !is_packaged(Kind::Gateway, text)) else {
+        let saved = SavedRoster::load(&paths.roster(Kind::Gateway))?;
+        return Ok(Daemon { config: None, key: load_key(paths.key(Kind::Gateway))?, saved });
+    };
+    let config = parse(paths, Kind::Gateway, &text, GatewayConfig::parse)?;
+    // A gateway has no data, so only its configuration is in the way.
+    let start_over = format!(
+        "Otherwise stop the gateway, move that file aside, and repeat this command:\n{}",
+        move_aside(file.clone())
+    );
+    let (Some(key_file), Some(roster_file)) = (config.identity_file.clone(), config.roster_file.clone())
+    else {
+        anyhow::bail!(MachineError::UsesSecret { found: file, start_over });
+    };
+    let (key, saved) = (load_key(key_file.clone())?, SavedRoster::load(&roster_file)?);
+    anyhow::ensure!(key.is_some(), MachineError::Incomplete { missing: key_file, start_over });
+    anyhow::ensure!(saved.is_some(), MachineError::Incomplete { missing: roster_file, start_over });
+    Ok(Daemon { config: Some(config), key, saved })
+}

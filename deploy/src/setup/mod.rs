@@ -1,0 +1,58 @@
+//! `hayloft init`, `join` and `recover`: the commands that make this machine a member of a cluster.
+//!
+//! Each one reads what the machine has, checks everything that it can before it changes anything, and then writes only what is
+//! missing: keys first, then rosters, then configuration. So it can be repeated after an interruption at any point, and it
+//! never replaces a configuration that somebody has edited.
+
+mod config;
+mod convert;
+mod disks;
+mod files;
+mod init;
+mod install;
+mod join;
+mod local_api;
+mod machine;
+mod names;
+mod network;
+mod new_key;
+mod options;
+mod outcome;
+mod paths;
+mod recover;
+mod services;
+
+use crate::ctl::{Connection, Report};
+use clap::Subcommand;
+
+/// The commands that set up this machine.
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Create a cluster on this machine, or convert a cluster that uses rpc_secret to a roster
+    #[command(after_help = "It is safe to repeat, and never replaces a configuration that was edited.\n\n\
+        Examples:\n  sudo hayloft init --address paris.example.org --name paris --data /mnt/disk1/hayloft\n  \
+        sudo hayloft init --address paris.example.org --recovery-key-file key.txt --json\n  \
+        sudo hayloft init --existing")]
+    Init(options::InitOptions),
+    /// Add this machine to a cluster, with a token from `hayloft invite`
+    #[command(after_help = "It is safe to repeat, and never replaces a configuration that was edited.\n\n\
+        Examples:\n  sudo hayloft join hl1-... --data /mnt/disk1/hayloft --data /mnt/disk2/hayloft\n  \
+        sudo hayloft join --token-file token.txt --address lyon.example.org --json")]
+    Join(options::JoinOptions),
+    /// Make this machine a gateway of a cluster that has lost all its gateways; needs the recovery key
+    #[command(after_help = "Examples:\n  sudo hayloft recover --address paris.example.org --zone paris\n  \
+        sudo hayloft recover --no-storage --peer lyon.example.org:3901")]
+    Recover(options::RecoverOptions),
+}
+
+/// Runs a command. Only `init --existing` uses `connection`.
+pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<Report> {
+    let outcome = match command {
+        Command::Init(options) if options.finish => convert::finish(options, connection).await,
+        Command::Init(options) if options.existing => convert::run(options, connection).await,
+        Command::Init(options) => init::run(options).await,
+        Command::Join(options) => join::run(options).await,
+        Command::Recover(options) => recover::run(options).await,
+    };
+    outcome?.report()
+}

@@ -1,0 +1,127 @@
+//! The command lines of `init`, `join` and `recover`.
+
+use super::names;
+use super::network::Address;
+use clap::{Args, value_parser};
+use hayloft_common::config::Secret;
+use hayloft_common::config::size::parse_size;
+use hayloft_common::id::ClusterId;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// What all three commands need to know about this machine.
+#[derive(Args, Debug)]
+pub(super) struct MachineOptions {
+    /// DNS name or IP address at which other sites reach this machine; the default port is that of --rpc-port
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(super) address: Option<Address>,
+    /// Empty directory for blocks; repeat it for each disk [default: /var/lib/hayloft/data]
+    #[arg(long, value_name = "DIR")]
+    pub(super) data: Vec<PathBuf>,
+    /// Space to offer to the cluster, such as 500G or 2TiB [default: the free space on the data disks]
+    #[arg(long, value_name = "SIZE", value_parser = parse_capacity)]
+    pub(super) capacity: Option<u64>,
+    /// Write the files, but do not start or enable the services
+    #[arg(long)]
+    pub(super) no_start: bool,
+    /// Put all files below this directory, such as for several machines on one host
+    #[arg(long, value_name = "DIR", default_value = "/")]
+    pub(super) prefix: PathBuf,
+    /// Local IP address for the RPC and S3 ports [default: all interfaces]
+    #[arg(long, value_name = "IP")]
+    pub(super) bind: Option<IpAddr>,
+    /// Local port for other members [default: the port of --address if it is above 1023, otherwise 3901]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub(super) rpc_port: Option<u16>,
+    /// Port of the gateway's S3 API
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3900)]
+    pub(super) s3_port: u16,
+    /// Port of the gateway's admin API, on 127.0.0.1
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3903)]
+    pub(super) admin_port: u16,
+    /// Port for the storage node's health and metrics, on 127.0.0.1
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3905)]
+    pub(super) metrics_port: u16,
+}
+
+/// Options of `hayloft init`.
+#[derive(Args, Debug)]
+pub struct InitOptions {
+    /// Name of this machine in the cluster [default: its host name]
+    #[arg(long, value_parser = names::parse_name)]
+    pub(super) name: Option<String>,
+    /// Site of this machine; copies are spread over zones [default: its name]
+    #[arg(long, value_parser = names::parse_zone)]
+    pub(super) zone: Option<String>,
+    /// File with the recovery key. If it does not exist and a new key is needed, the key is written there instead of shown
+    #[arg(long, value_name = "FILE")]
+    pub(super) recovery_key_file: Option<PathBuf>,
+    /// Convert a running cluster from rpc_secret to a roster. Run it on the machine of each gateway
+    #[arg(long, conflicts_with_all = [
+        "address", "data", "capacity", "bind", "rpc_port", "s3_port", "admin_port", "metrics_port",
+    ])]
+    pub(super) existing: bool,
+    /// With --existing: stop accepting rpc_secret, once all nodes and gateways are in the roster
+    #[arg(long, requires = "existing")]
+    pub(super) finish: bool,
+    /// With --existing: the configuration of this machine's gateway [default: /etc/hayloft/gateway.toml]
+    #[arg(long, value_name = "FILE", requires = "existing")]
+    pub(super) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) machine: MachineOptions,
+}
+
+/// Options of `hayloft join`.
+#[derive(Args, Debug)]
+pub struct JoinOptions {
+    /// The token. Other users can see it in the process list until it is used [env: HAYLOFT_JOIN_TOKEN]
+    #[arg(value_parser = parse_secret)]
+    pub(super) token: Option<Secret>,
+    /// File that holds the token
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub(super) token_file: Option<PathBuf>,
+    /// Set up only a gateway, also on a machine that is a member already; needs an invitation with --gateway
+    #[arg(long, conflicts_with_all = ["data", "capacity"])]
+    pub(super) no_storage: bool,
+    #[command(flatten)]
+    pub(super) machine: MachineOptions,
+}
+
+/// Options of `hayloft recover`.
+#[derive(Args, Debug)]
+pub struct RecoverOptions {
+    /// Address of a surviving storage node; repeat it for several. Without it, the nodes must dial --address
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(super) peer: Vec<Address>,
+    /// For a cluster that was converted from rpc_secret: the ID that `hayloft init --existing` printed
+    #[arg(long, value_name = "ID")]
+    pub(super) cluster_id: Option<ClusterId>,
+    /// File with the recovery key [default: HAYLOFT_RECOVERY_KEY, or a prompt]
+    #[arg(long, value_name = "FILE")]
+    pub(super) recovery_key_file: Option<PathBuf>,
+    /// Name of this machine; a suffix is added, so that it differs from the lost one's [default: its host name]
+    #[arg(long, value_parser = names::parse_name)]
+    pub(super) name: Option<String>,
+    /// Site of this machine [default: its name, without the suffix]
+    #[arg(long, value_parser = names::parse_zone)]
+    pub(super) zone: Option<String>,
+    /// Set up only a gateway
+    #[arg(long, conflicts_with_all = ["data", "capacity"])]
+    pub(super) no_storage: bool,
+    #[command(flatten)]
+    pub(super) machine: MachineOptions,
+}
+
+fn parse_capacity(text: &str) -> Result<u64, String> {
+    match parse_size(text) {
+        Ok(0) => Err("the capacity must be greater than 0".into()),
+        size => size.map_err(|error| error.to_string()),
+    }
+}
+
+/// Never fails, because clap would repeat the text in its error.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of a value parser")]
+fn parse_secret(text: &str) -> Result<Secret, Infallible> {
+    Ok(Secret::new(text))
+}

@@ -1,0 +1,86 @@
+//! What a command did and what remains to be done, as text and as JSON.
+
+use crate::ctl::Report;
+use crate::ctl::table::{quoted, shown};
+use hayloft_common::id::NodeId;
+use hayloft_proto::roster::Roster;
+use serde::Serialize;
+use std::path::Path;
+
+/// It never holds a secret, because automation logs it.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Outcome {
+    /// Set by [`Outcome::report`].
+    changed: bool,
+    pub(super) changes: Vec<String>,
+    pub(super) name: String,
+    pub(super) zone: String,
+    pub(super) cluster_id: String,
+    node_id: Option<NodeId>,
+    gateway_id: Option<NodeId>,
+    /// Bytes that this run offered to the cluster.
+    pub(super) capacity: Option<u64>,
+    /// The node's `rpc_public_addr`.
+    pub(super) address: Option<String>,
+    /// Whether the registrar could connect to this machine; `None` if this run did not test it.
+    pub(super) reachable: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) layout_applied: Option<bool>,
+    /// What starts the daemons that this command could not start.
+    pub(super) start_commands: Vec<String>,
+    next_commands: Vec<String>,
+    warnings: Vec<String>,
+    #[serde(skip)]
+    text: String,
+}
+
+/// A path as one word of a command line.
+pub(super) fn word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain { text.into_owned() } else { quoted(&text) }
+}
+
+impl Outcome {
+    /// Records who this machine is.
+    pub(super) fn identify(&mut self, roster: &Roster, node: Option<NodeId>, gateway: Option<NodeId>) {
+        if let Some(member) = node.into_iter().chain(gateway).find_map(|id| roster.member(id)) {
+            (self.name, self.zone) = (member.name.clone(), member.zone.clone());
+        }
+        self.cluster_id = roster.authority().cluster.to_string();
+        (self.node_id, self.gateway_id) = (node, gateway);
+    }
+
+    /// Adds a line of text.
+    pub(super) fn say(&mut self, line: impl AsRef<str>) {
+        self.text += &shown(line.as_ref());
+        self.text.push('\n');
+    }
+
+    /// Adds a paragraph with commands that the operator should run next.
+    pub(super) fn next(&mut self, text: impl AsRef<str>, commands: &[String]) {
+        self.show_commands(text.as_ref(), commands);
+        self.next_commands.extend_from_slice(commands);
+    }
+
+    pub(super) fn show_commands(&mut self, text: &str, commands: &[String]) {
+        self.say("");
+        self.say(text);
+        for command in commands {
+            self.say(format!("  {command}"));
+        }
+    }
+
+    /// Prints the warning at once, so that it is seen even if the command fails later.
+    pub(super) fn warn(&mut self, text: String) {
+        eprintln!("hayloft: warning: {}", shown(&text));
+        self.warnings.push(text);
+    }
+
+    pub(super) fn report(mut self) -> anyhow::Result<Report> {
+        self.changed = !self.changes.is_empty();
+        let head = if self.changed { "" } else { "Nothing was changed.\n" };
+        Ok(Report { json: serde_json::to_value(&self)?, text: format!("{head}{}", self.text), refusal: None })
+    }
+}

@@ -1,0 +1,101 @@
+//! Where a machine's files are: at the package's paths, below the directory of `--prefix`.
+
+use anyhow::Context as _;
+use std::path::{Path, PathBuf};
+
+/// The name under which a storage node keeps its key in `metadata_dir`.
+pub(super) const NODE_KEY: &str = "node_key.pem";
+
+/// The two daemons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Storage,
+    Gateway,
+}
+
+impl Kind {
+    /// Its subcommand, and the last word of its unit's name.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Storage => "storage",
+            Self::Gateway => "gateway",
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Paths {
+    prefix: PathBuf,
+}
+
+/// The path as a configuration file can hold it: absolute, and UTF-8.
+pub(super) fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
+    let shown = path.display();
+    anyhow::ensure!(
+        !path.starts_with("~"),
+        "{shown} begins with `~`, which only a shell expands: use the absolute path"
+    );
+    let path = std::path::absolute(path).with_context(|| format!("cannot resolve the path `{shown}`"))?;
+    anyhow::ensure!(path.to_str().is_some(), "{shown} is not valid UTF-8: choose another directory");
+    Ok(path.components().collect())
+}
+
+impl Paths {
+    pub(super) fn new(prefix: &Path) -> anyhow::Result<Self> {
+        Ok(Self { prefix: absolute(prefix)? })
+    }
+
+    pub(super) fn prefix(&self) -> &Path {
+        &self.prefix
+    }
+
+    /// `path` is relative to the root directory.
+    pub(super) fn at(&self, path: &str) -> PathBuf {
+        self.prefix.join(path)
+    }
+
+    pub(super) fn config_dir(&self) -> PathBuf {
+        self.at("etc/hayloft")
+    }
+
+    pub(super) fn config(&self, kind: Kind) -> PathBuf {
+        self.config_dir().join(kind.name()).with_extension("toml")
+    }
+
+    pub(super) fn admin_token(&self) -> PathBuf {
+        self.config_dir().join("admin_token")
+    }
+
+    pub(super) fn storage_dir(&self) -> PathBuf {
+        self.at("var/lib/hayloft")
+    }
+
+    pub(super) fn metadata_dir(&self) -> PathBuf {
+        self.storage_dir().join("meta")
+    }
+
+    pub(super) fn data_dir(&self) -> PathBuf {
+        self.storage_dir().join("data")
+    }
+
+    /// Holds the capacity for the first layout, from when `init` creates a cluster until it has applied that layout. Without it
+    /// no command applies one, because a recovered machine that has not met the other nodes yet has no layout either.
+    pub(super) fn first_layout(&self) -> PathBuf {
+        self.metadata_dir().join("first_layout")
+    }
+
+    pub(super) fn gateway_dir(&self) -> PathBuf {
+        self.at("var/lib/hayloft-gateway")
+    }
+
+    pub(super) fn key(&self, kind: Kind) -> PathBuf {
+        match kind {
+            Kind::Storage => self.metadata_dir().join(NODE_KEY),
+            Kind::Gateway => self.gateway_dir().join("gateway_key.pem"),
+        }
+    }
+
+    pub(super) fn roster(&self, kind: Kind) -> PathBuf {
+        self.key(kind).with_file_name("roster")
+    }
+}

@@ -1,0 +1,186 @@
+//! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left.
+//!
+//! The machine starts with a roster of one entry, its own. The surviving nodes accept it on that evidence, and send the rest.
+
+use super::files;
+use super::install::{Daemons, Installer, Membership};
+use super::machine::Machine;
+use super::network::DEFAULT_RPC_PORT;
+use super::options::RecoverOptions;
+use super::outcome::Outcome;
+use super::{names, new_key, services};
+use crate::ctl::table::quoted;
+use crate::recovery_key;
+use anyhow::Context as _;
+use hayloft_common::config::size::format_size;
+use hayloft_common::env::Env;
+use hayloft_proto::client::Pool;
+use hayloft_proto::error::{Refusal, RpcError};
+use hayloft_proto::hello::{Member, Role};
+use hayloft_proto::identity::Identity;
+use hayloft_proto::limits::Limits;
+use hayloft_proto::roster::{Authority, Grant, Roster, Statement};
+use hayloft_proto::roster_file::SavedRoster;
+use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
+use std::sync::Arc;
+
+/// Digits of the gateway's key that are added to the name, since the names in use are not known yet.
+const SUFFIX_DIGITS: usize = 6;
+
+pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
+    let mut installer = Installer::open(&options.machine)?;
+    let machine = &installer.machine;
+    anyhow::ensure!(
+        !machine.is_removed(),
+        "this machine was removed from its cluster. {}",
+        machine.start_over()
+    );
+    if let Some(roster) = &machine.roster
+        && options.cluster_id.is_some_and(|id| id != roster.authority().cluster)
+    {
+        let (cluster, advice) = (roster.authority().cluster, machine.start_over());
+        anyhow::bail!("this machine is set up for cluster {cluster}, not for that of --cluster-id. {advice}");
+    }
+    let peers: Vec<String> =
+        options.peer.iter().map(|peer| peer.with_default_port(DEFAULT_RPC_PORT)).collect();
+    if machine.gateway.config.is_none() {
+        enrol(options, &mut installer, &peers).await?;
+    }
+    installer.start().await?;
+    describe(&mut installer, &peers);
+    Ok(installer.outcome)
+}
+
+async fn enrol(
+    options: &RecoverOptions,
+    installer: &mut Installer<'_>,
+    peers: &[String],
+) -> anyhow::Result<()> {
+    let (address, machine) = (installer.address(), &installer.machine);
+    // A surviving storage node gets a gateway beside it.
+    let has_node = machine.node.config.is_some();
+    let daemons =
+        Daemons { node: !has_node && (!options.no_storage || machine.node.is_enrolled()), gateway: true };
+    anyhow::ensure!(
+        has_node || !peers.is_empty() || daemons.node && address.is_some(),
+        "this machine could not find the cluster: name a surviving node with --peer. If none is reachable, set up a storage node \
+         with --address set to the address of the lost machine, which the others keep dialling"
+    );
+    let plan = installer.plan(daemons, peers)?;
+    let key = recovery_key::read(options.recovery_key_file.as_deref())?;
+    let known = installer.machine.roster.clone();
+    if let Some(roster) = &known {
+        new_key::check(&key, roster.authority())?;
+    }
+    let keys = installer.make_keys(&plan)?.public();
+    let machine = &installer.machine;
+    let gateway = machine.gateway.key.as_ref().context("the gateway has no key")?;
+    let authority =
+        Authority { cluster: options.cluster_id.unwrap_or(key.authority().cluster), ..key.authority() };
+    let mut roster = known.unwrap_or_else(|| Roster::new(authority));
+    if roster.member(gateway.id()).is_none() {
+        roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
+    }
+    let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
+    let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
+    let saved = SavedRoster { roster, addresses };
+    for problem in greet(gateway, &saved, peers).await? {
+        installer.outcome.warn(problem);
+    }
+    if machine.roster.is_none() {
+        files::remove(&machine.paths.first_layout())?;
+    }
+    installer.outcome.capacity = plan.capacity();
+    installer.write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers })
+}
+
+fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Grant {
+    let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
+    let base =
+        options.name.clone().or(node.map(|node| node.name.clone())).unwrap_or_else(names::of_this_host);
+    Grant {
+        name: names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS]),
+        zone: options.zone.clone().or(node.map(|node| node.zone.clone())).unwrap_or(base),
+        storage: true,
+        gateway: true,
+    }
+}
+
+/// Presents the new entry to the peers, which reveals a wrong key or cluster ID before the files are written. Returns a warning for
+/// each peer that did not accept it.
+async fn greet(gateway: &Identity, saved: &SavedRoster, peers: &[String]) -> anyhow::Result<Vec<String>> {
+    let trust = Trust::new(gateway.signing_key(), None, Some(saved.clone()), None)?;
+    let member = Member::with_trust(trust, Role::Gateway);
+    let pool = Pool::new(Env::real(), Arc::new(TlsSecure::new(gateway)?), member, Limits::default());
+    let (mut problems, mut refusal) = (Vec::new(), None);
+    for peer in peers {
+        let Err(error) = pool.dial_unknown(peer).await else { continue };
+        if let RpcError::Refused(Refusal::WrongCluster | Refusal::NotInRoster | Refusal::WrongSecret) = error
+        {
+            refusal = Some(peer);
+        }
+        problems.push(format!("cannot connect to {peer}, which the daemons will keep trying: {error}"));
+    }
+    match refusal {
+        Some(peer) if problems.len() == peers.len() => anyhow::bail!(
+            "the node at {peer} does not accept this recovery key for cluster {}. Check the key. If the cluster was converted from \
+             rpc_secret, pass the ID that `hayloft init --existing` printed with --cluster-id",
+            saved.roster.authority().cluster
+        ),
+        _ => Ok(problems),
+    }
+}
+
+fn describe(installer: &mut Installer<'_>, peers: &[String]) {
+    let Installer { machine, outcome, ports, .. } = installer;
+    let gateway =
+        machine.roster.as_ref().zip(machine.gateway.id()).and_then(|(roster, id)| roster.member(id));
+    let name = gateway.map_or(&outcome.name, |member| &member.name).clone();
+    outcome.say(format!("This machine is the gateway {name} of cluster {}.", outcome.cluster_id));
+    if let Some(address) = outcome.address.clone().filter(|_| peers.is_empty() && outcome.capacity.is_some())
+    {
+        outcome.say(format!(
+            "It waits for the other nodes to dial {address}. Point that name at this site, and forward its TCP port to port {} of \
+             this machine.",
+            ports.rpc.port()
+        ));
+        outcome.say("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
+    }
+    services::describe(&machine.daemons(), outcome);
+    outcome.next(
+        "Wait until the surviving nodes are up, and the lost machines are listed:",
+        &["hayloft status".into()],
+    );
+    if let Some((node, capacity)) = machine.node.id().zip(outcome.capacity) {
+        let (id, zone) = (&node.to_string()[..16], quoted(&outcome.zone));
+        let assign =
+            format!("hayloft layout assign {id} --zone {zone} --capacity {}", capacity_text(capacity));
+        outcome.next("The layout is unchanged. Stage a role for this machine's node:", &[assign]);
+    }
+    outcome.next(
+        "Remove each lost machine. That command shows how to apply the layout:",
+        &["hayloft remove NAME".into()],
+    );
+}
+
+/// A size that parses back exactly, in a decimal unit where one fits.
+fn capacity_text(bytes: u64) -> String {
+    let units = [("TB", 10_u64.pow(12)), ("GB", 10_u64.pow(9)), ("MB", 10_u64.pow(6))];
+    let exact = units.into_iter().find(|(_, unit)| bytes.is_multiple_of(*unit));
+    exact.map_or_else(|| format_size(bytes), |(name, unit)| format!("{}{name}", bytes / unit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::config::size::parse_size;
+
+    #[test]
+    fn a_printed_capacity_parses_back() {
+        assert_eq!(capacity_text(1_990_000_000_000), "1990GB");
+        for bytes in [1, 2 << 40, 3_000_000_000_000, 123_000_000] {
+            assert_eq!(parse_size(&capacity_text(bytes)).unwrap(), bytes);
+        }
+    }
+}

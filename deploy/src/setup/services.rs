@@ -1,0 +1,102 @@
+//! Starts the daemons under systemd, or says how to start them.
+
+use super::files::Files;
+use super::outcome::{Outcome, word};
+use super::paths::{Kind, Paths};
+use anyhow::Context as _;
+use std::process::{Output, Stdio};
+use tokio::process::Command;
+
+/// The test of sd_booted(3). Below a prefix it is normally false, which is right: the units would not find the files there.
+pub(super) fn is_systemd_running(paths: &Paths) -> bool {
+    paths.at("run/systemd/system").is_dir()
+}
+
+fn unit(kind: Kind) -> String {
+    format!("hayloft-{}", kind.name())
+}
+
+/// Whether this command has made sure that the daemons run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Started {
+    Yes,
+    LeftToUser,
+}
+
+/// Enables and starts the units that need it. Otherwise it records the commands that start the daemons.
+pub(super) async fn start(
+    paths: &Paths,
+    files: &Files,
+    daemons: &[Kind],
+    no_start: bool,
+    outcome: &mut Outcome,
+) -> anyhow::Result<Started> {
+    if !is_systemd_running(paths) {
+        let user = if files.service_user().is_some() { "runuser -u hayloft -- " } else { "" };
+        let command =
+            |kind: &Kind| format!("{user}hayloft {} --config {}", kind.name(), word(&paths.config(*kind)));
+        outcome.start_commands = daemons.iter().map(command).collect();
+        return Ok(Started::LeftToUser);
+    }
+    if no_start {
+        let units: Vec<String> = daemons.iter().copied().map(unit).collect();
+        outcome.start_commands = vec![format!("systemctl enable --now {}", units.join(" "))];
+        return Ok(Started::LeftToUser);
+    }
+    for kind in daemons {
+        for (question, action, done) in
+            [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
+        {
+            if !ask(question, *kind).await? {
+                act(action, *kind).await?;
+                outcome.changes.push(format!("{done} {}", unit(*kind)));
+            }
+        }
+    }
+    Ok(Started::Yes)
+}
+
+/// Says which daemons run, or how to start them.
+pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
+    let commands = outcome.start_commands.clone();
+    if commands.is_empty() {
+        let units: Vec<String> = daemons.iter().copied().map(unit).collect();
+        outcome.say(format!("Running, and enabled at boot: {}.", units.join(", ")));
+    } else {
+        outcome
+            .show_commands("Start these, unless they are running already, and keep them running:", &commands);
+    }
+}
+
+/// Restarts the gateway if systemd runs it.
+pub(super) async fn restart_gateway(paths: &Paths, outcome: &mut Outcome) -> anyhow::Result<Started> {
+    if !is_systemd_running(paths) || !ask("is-active", Kind::Gateway).await? {
+        return Ok(Started::LeftToUser);
+    }
+    act("restart", Kind::Gateway).await?;
+    outcome.changes.push(format!("restarted {}", unit(Kind::Gateway)));
+    Ok(Started::Yes)
+}
+
+async fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
+    let output = Command::new("systemctl").args(arguments).stdin(Stdio::null()).output().await;
+    output.context(
+        "the files are written, but systemctl cannot be run; use --no-start to start the daemons yourself",
+    )
+}
+
+async fn ask(question: &str, kind: Kind) -> anyhow::Result<bool> {
+    Ok(systemctl(&[question, "--quiet", &unit(kind)]).await?.status.success())
+}
+
+async fn act(action: &str, kind: Kind) -> anyhow::Result<()> {
+    let unit = unit(kind);
+    let output = systemctl(&[action, &unit]).await?;
+    anyhow::ensure!(
+        output.status.success(),
+        "the files are written, but `systemctl {action} {unit}` failed: {}\nCheck that the unit is installed, and its log with \
+         `journalctl -u {unit}`. Then repeat this command",
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
+    Ok(())
+}
