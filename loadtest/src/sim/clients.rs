@@ -132,6 +132,11 @@ impl Site {
         }
     }
 
+    /// Counts an event that is not a client's request.
+    pub(super) fn tally(&self, what: &str) {
+        *self.counts.lock().entry(what.to_owned()).or_default() += 1;
+    }
+
     pub(super) fn count<T>(&self, operation: &str, result: &Result<T, Failure>) {
         let kind = match result {
             Ok(_) => "ok".to_owned(),

@@ -1,7 +1,7 @@
 //! `hayloft-loadtest sim` and `meta`.
 
 use super::meta;
-use super::options::{Bug, Options, Workload};
+use super::options::{Bug, Members, Options, Workload};
 use super::report::Report;
 use super::run::simulate;
 use anyhow::{Context as _, bail};
@@ -50,6 +50,12 @@ pub struct SimArgs {
     /// Let clients use K2V, too.
     #[arg(long)]
     k2v: bool,
+    /// How the hosts know each other as members; drawn from the seed if not given.
+    #[arg(long)]
+    members: Option<Members>,
+    /// Whether some zones are behind NAT; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL")]
+    nat: Option<bool>,
     /// Go on behind a failing seed.
     #[arg(long)]
     keep_going: bool,
@@ -80,7 +86,7 @@ impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let (nodes, echo) = (self.nodes.map(usize::from), self.verbose > 0);
         let (bug, workload, k2v) = (self.bug, self.workload, self.k2v);
-        Options { seed, nodes, seconds: self.seconds, bug, workload, k2v, echo }
+        Options { seed, nodes, seconds: self.seconds, bug, workload, k2v, members: self.members, nat: self.nat, echo }
     }
 
     fn replay(&self, seed: u64) -> String {
@@ -90,7 +96,9 @@ impl SimArgs {
         let workload = self.workload.map(|workload| format!(" --workload {}", workload.name()));
         let workload = workload.unwrap_or_default();
         let k2v = if self.k2v { " --k2v" } else { "" };
-        format!("hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}")
+let members = self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
+let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
+        format!("hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{members}{nat}")
     }
 }
 

@@ -3,6 +3,8 @@
 //! The check acts as an operator who follows the manual: it waits for that report and stops a zone at once. In every other run
 //! a node has just lost its metadata. It comes last in a run and uses its own randomness, so it does not change what a seed
 //! did before.
+//!
+//! If the zone had bridges, the requests wait until other routes can have been found.
 
 use super::clients::Site;
 use super::log::FAULT;
@@ -17,6 +19,8 @@ use std::time::Duration;
 const POLL: Duration = Duration::from_secs(2);
 /// How long a run waits for a good report. A refill may take longer; such a run only shows that the status stayed bad.
 const WAIT: Duration = Duration::from_secs(30);
+/// For connections through a bridge that was stopped to be made again through another.
+const REROUTE: Duration = Duration::from_secs(10);
 
 /// What happens before the status is asked for, and which zone is lost then.
 struct Trial {
@@ -43,6 +47,11 @@ pub(super) async fn check(site: &Site) {
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
     let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
+let is_reachable = |host: HostId| !world.knobs.is_closed(host) && !world.is_gone(host);
+if !world.storage_hosts().any(|host| is_reachable(host) && !zone.contains(&host)) {
+site.tally("health: the zone has the only bridges");
+return;
+}
     // Undetected rot is a lost copy already, and no status can know of it.
     let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
     let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
@@ -50,7 +59,7 @@ pub(super) async fn check(site: &Site) {
     let failed = run(site, &Trial { gateway, loses_metadata, zone, wait: WAIT, tamper: |_| {} }).await;
     let outcome = if failed.is_some() { "zone lost" } else { "no promise" };
     let after = if loses_metadata.is_some() { " after lost metadata" } else { "" };
-    *site.counts.lock().entry(format!("health: {outcome}{after}")).or_default() += 1;
+    site.tally(&format!("health: {outcome}{after}"));
     for request in failed.unwrap_or_default() {
         world.fault(format!(
             "the status said that a zone can fail, but without that of {}: {request}",
@@ -102,9 +111,13 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         tokio::time::sleep(POLL).await;
     }
     world.log.event(FAULT, format!("the zone of the hosts {:?} is lost", trial.zone));
+let had_bridge = world.hosts().flat_map(|host| world.bridges_of(host)).any(|host| trial.zone.contains(&host));
     for host in &trial.zone {
         world.crash(*host, true, 0);
     }
+if had_bridge && !world.knobs.nat.closed.is_empty() {
+tokio::time::sleep(REROUTE).await;
+}
     let mut failed = Vec::new();
     if !site.put("t", gateway, "probe/zone", 2 * world.knobs.domain.block_size as u64, 0).await {
         failed.push("a put failed".to_owned());

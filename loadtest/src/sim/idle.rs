@@ -1,5 +1,7 @@
 //! The disks of a cluster that nobody uses may sleep.
 
+use super::bridged::behind_nat;
+use super::net::Inbound;
 use super::quiet::{BLOCK, on_a_changed_cluster, put};
 use super::world::World;
 use hayloft_storage::workers::Settings;
@@ -30,5 +32,20 @@ fn a_cluster_that_nobody_uses_writes_nothing() {
             busy += u64::from(writes(&site.world) > before);
         }
         assert_eq!(busy, 0, "minutes in which something was written");
+    });
+}
+
+#[test]
+fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters() {
+    behind_nat(Inbound::Dropped, &[0, 1], |site| async move {
+        let world = &site.world;
+        let state = || -> Vec<_> { world.hosts().map(|host| (world.roster_disk(host).saves(), world.bridges_of(host))).collect() };
+        let before = state();
+        // Longer than a poll at a bridge.
+        for _ in 0..12 {
+            tokio::time::sleep(MINUTE).await;
+            assert_eq!(state(), before);
+        }
+        put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
     });
 }

@@ -3,6 +3,8 @@
 //!
 //! The bound: a silent node costs one hedge delay and is then passed over, a lost connection one more try; each of the
 //! steps of a request may meet that once, and blocks go three at a time. Nothing may wait for the time-out of a call.
+//!
+//! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults strike.
 
 use super::world::World;
 use hayloft_gateway::domain::DomainError;
@@ -15,7 +17,10 @@ const PER_BLOCK: Duration = Duration::from_secs(1);
 
 /// Whether a request through a gateway must be served, whatever goes wrong in this run.
 fn is_due(world: &World, gateway: usize) -> bool {
-    world.knobs.victims.is_some() && !world.knobs.may_fail(world.knobs.storage.len() + gateway)
+let knobs = &world.knobs;
+let (struck, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
+let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host)) && struck.iter().any(|host| !knobs.is_closed(*host));
+knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
 /// Notes it if a request that was due was not served, or too late. `bytes` is what it moves.

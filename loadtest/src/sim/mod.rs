@@ -4,11 +4,14 @@
 //! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
-//! healed the cluster answers. Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
+//! healed the cluster answers. It also checks joining, removal and roles ([`members`]).
+//! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options net seams secure log knobs` ← `world` ← `faults liveness inspect` ← `clients operator` ← `k2v` ←
-//! `workload contend keep settle health` ← `run` ← `meta` ← `command`.
+//! From below: `options net seams secure log knobs` ← `world` ← `faults liveness inspect` ← `clients` ← `members` ←
+//! `operator k2v` ← `workload contend keep settle health` ← `run` ← `meta` ← `command`.
 
+#[cfg(test)]
+mod bridged;
 mod clients;
 mod command;
 mod contend;
@@ -23,6 +26,7 @@ mod keep;
 mod knobs;
 mod liveness;
 mod log;
+mod members;
 mod meta;
 mod net;
 mod operator;
@@ -46,6 +50,6 @@ mod workload;
 mod world;
 
 pub use command::{MetaArgs, SimArgs, run, run_meta};
-pub use options::{Bug, Options, Workload};
+pub use options::{Bug, Members, Options, Workload};
 pub use report::Report;
 pub use run::simulate;

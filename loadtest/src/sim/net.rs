@@ -4,7 +4,8 @@
 //! of hosts (never reordered inside a stream, as TCP), packets that take seconds longer, writes taken only in part, cut
 //! links in one or both directions (bytes, and news of a stream's end, wait as TCP retransmits, and flow again when the
 //! link heals; dials go on for some seconds), connections that are reset, crashed hosts (streams reset, or fall silent as after a power cut until the host is back
-//! and answers strangers with a reset). Must be survived: all of it. Out of scope: corrupted bytes (TLS refuses
+//! and answers strangers with a reset). Hosts behind NAT drop or refuse dials from outside, and a mapping can vanish, after which its
+//! connection carries nothing and neither end is told. Must be survived: all of it. Out of scope: corrupted bytes (TLS refuses
 //! them), bandwidth (the WAN emulator's job).
 
 use async_trait::async_trait;
@@ -35,11 +36,21 @@ pub(super) type HostId = usize;
 /// A directed link.
 pub(super) type Link = (HostId, HostId);
 
+/// What a NAT router does with a connection from outside.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Inbound {
+    #[default]
+    Dropped,
+    Refused,
+}
+
 struct State {
     start: Instant,
     listeners: BTreeMap<String, (HostId, mpsc::UnboundedSender<(BoxStream, String)>)>,
     /// Directed links that carry nothing, and how many faults want that.
     cut: BTreeMap<Link, usize>,
+    /// Directed links on which no connection can be opened.
+    closed: BTreeMap<Link, Inbound>,
     latency: BTreeMap<Link, (Duration, Duration)>,
     /// Links on which everything takes longer, for now.
     extra: BTreeMap<Link, Duration>,
@@ -131,6 +142,7 @@ impl SimNetwork {
             start: Instant::now(),
             listeners: BTreeMap::new(),
             cut: BTreeMap::new(),
+closed: BTreeMap::new(),
             latency: BTreeMap::new(),
             extra: BTreeMap::new(),
             silent: BTreeSet::new(),
@@ -156,6 +168,18 @@ impl SimNetwork {
         let mut state = self.0.lock();
         state.latency.insert((a, b), (base, jitter));
         state.latency.insert((b, a), (base, jitter));
+    }
+
+    /// Puts the link's second host behind NAT, as seen from its first.
+    pub(super) fn close(&self, link: Link, inbound: Inbound) {
+        self.0.lock().closed.insert(link, inbound);
+    }
+
+    /// Silences the open connections between two hosts for good. New ones work.
+    pub(super) fn drop_mappings(&self, a: HostId, b: HostId) {
+        let state = self.0.lock();
+        let between = state.pipes.iter().filter(|(link, _)| [(a, b), (b, a)].contains(link));
+        between.filter_map(|(_, pipe)| pipe.upgrade()).for_each(|pipe| pipe.lock().unmapped = true);
     }
 
     /// Stops everything on these links, until they are healed as often as cut.
@@ -265,6 +289,8 @@ struct Pipe {
     ended: bool,
     /// Nobody reads any more; the writer knows from then on.
     reader_gone: Option<Instant>,
+    /// Its NAT mapping is gone: nothing arrives any more, not even a reset.
+    unmapped: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -301,7 +327,7 @@ impl AsyncRead for SimStream {
             let mut state = this.network.0.lock();
             let mut pipe = this.incoming.lock();
             pipe.reader = Some(cx.waker().clone());
-            let Some((at, _)) = pipe.queue.front() else { return Poll::Pending };
+            let Some((at, _)) = pipe.queue.front().filter(|_| !pipe.unmapped) else { return Poll::Pending };
             let at = *at;
             if state.is_cut((this.remote, this.local)) {
                 state.stalled.retain(|waker| !waker.will_wake(cx.waker()));
@@ -354,7 +380,7 @@ impl AsyncWrite for SimStream {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "written after shutdown")));
         }
         if let Some(at) = pipe.reader_gone {
-            if Instant::now() >= at && !state.is_cut((this.remote, this.local)) {
+            if Instant::now() >= at && !pipe.unmapped && !state.is_cut((this.remote, this.local)) {
                 return Poll::Ready(Err(reset()));
             }
             // Sent into the void; the news of that is still under way.
@@ -453,7 +479,7 @@ impl SimNet {
     fn reach(&self, remote: HostId) -> Option<Duration> {
         let mut state = self.network.0.lock();
         let (there, back) = ((self.host, remote), (remote, self.host));
-        let lost = state.is_cut(there) || state.is_cut(back) || state.silent.contains(&remote);
+        let lost = state.closed.get(&there) == Some(&Inbound::Dropped) || state.is_cut(there) || state.is_cut(back) || state.silent.contains(&remote);
         (!lost).then(|| state.delay(there) + state.delay(back))
     }
 }
@@ -478,7 +504,7 @@ impl Net for SimNet {
         let (accept, life) = {
             let state = self.network.0.lock();
             let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
-            (accept, state.life(remote))
+(accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.life(remote))
         };
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
         let accept = accept.ok_or_else(refused)?;

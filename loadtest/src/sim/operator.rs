@@ -11,8 +11,9 @@ use super::faults::ledger::Ledger;
 use super::faults::links;
 use super::knobs::{ZONES, rng};
 use super::log::FAULT;
+use super::members;
 use super::net::HostId;
-use super::world::{Front, World, role};
+use super::world::{Front, Standing, World, role};
 use hayloft_common::layout::{Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::layout::ApplyError;
@@ -101,11 +102,12 @@ fn shuffle(world: &World, now: &Now) -> Vec<Change> {
     changes
 }
 
-/// Nodes that run and have no role.
+/// Nodes that run, have no role and may get one.
 fn free(world: &World, now: &Now) -> Vec<HostId> {
     world
         .storage_hosts()
-        .filter(|host| !now.roles.contains_key(host) && !world.is_gone(*host) && world.is_up(*host))
+        .filter(|host| !now.roles.contains_key(host) && world.standing(*host) == Standing::Member && world.is_up(*host))
+.filter(|host| !world.knobs.members.without_data.contains(host))
         .collect()
 }
 
@@ -310,18 +312,24 @@ fn compatible(now: &Now, changes: &[&Change]) -> bool {
     changes.iter().filter(takes).count() < 2
 }
 
-/// A node is gone for good, with all its disks: the operator will remove it.
+/// A node is gone for good, with all its disks: it dies, or is removed from the roster while it runs. The operator will
+/// remove it from the layout.
 fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool {
     let candidates: Vec<HostId> = now
         .roles
         .keys()
         .copied()
-        .filter(|host| world.knobs.may_fail(*host) && now.can_spare(world, *host) && !world.is_gone(*host))
+        .filter(|host| world.knobs.may_fail(*host) && now.can_spare(world, *host) && world.standing(*host) == Standing::Member)
+.filter(|host| !world.knobs.must_stay(*host))
         .collect();
     let Some(host) = one(random, &candidates).filter(|host| ledger.may_lose(*host)) else { return false };
+if world.knobs.members.starts_with_roster() && random.random_bool(0.7) {
+members::start_removal(world, host);
+return true;
+}
     world.log.event(FAULT, format!("{} is gone for good", world.name(host)));
     world.crash(host, false, 0);
-    world.set_gone(host);
+    world.set_standing(host, Standing::Gone);
     true
 }
 

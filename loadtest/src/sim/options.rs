@@ -29,6 +29,12 @@ pub enum Bug {
     TornReads,
     /// A K2V write that a slow node holds up is made a second time.
     WrittenTwice,
+    /// A registrar confirms a second machine for a used invitation.
+    InvitationTwice,
+    /// Members do not save their rosters.
+    RosterGoesBack,
+    /// Members keep their open connections with a removed machine.
+    RemovalKeepsConnections,
 }
 
 /// What clients do.
@@ -40,6 +46,26 @@ pub enum Workload {
     Conditional,
     /// Versions of a few objects are put, deleted, held and changed by many at once.
     Versions,
+}
+
+/// How the hosts know each other as members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Members {
+    /// All have the cluster secret.
+    Secret,
+    /// All are in the roster from the start.
+    Roster,
+    /// With a roster; more machines join while clients work, and some are removed again.
+    Joining,
+    /// The cluster is converted from the secret to a roster while clients work.
+    Conversion,
+}
+
+impl Members {
+    /// The name on the command line.
+    pub(super) fn name(self) -> String {
+        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
 }
 
 impl Workload {
@@ -67,6 +93,9 @@ impl Bug {
             Self::TriesStay => &[PlantedBug::LeakAttempts],
             Self::ChangesUnseen => &[PlantedBug::IgnoreChanges],
             Self::TornReads => &[PlantedBug::TrustDetails],
+Self::InvitationTwice => &[PlantedBug::InvitationTwice],
+Self::RosterGoesBack => &[PlantedBug::RosterGoesBack],
+Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
         };
         bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
@@ -82,9 +111,14 @@ impl Bug {
             | Self::EarlyBlockDeletion
             | Self::DroppedEpochCheck
             | Self::TornReads
-            | Self::WrittenTwice => Workload::Objects,
-        }
-    }
+            | Self::WrittenTwice | Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections => Workload::Objects,
+}
+}
+
+/// Whether only runs in which machines join and are removed can show it.
+pub(super) fn needs_joining(self) -> bool {
+matches!(self, Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections)
+}
 }
 
 /// What to run.
@@ -100,6 +134,10 @@ pub struct Options {
     pub workload: Option<Workload>,
     /// Clients that use K2V, too.
     pub k2v: bool,
+    /// Drawn from the seed if not given.
+    pub members: Option<Members>,
+    /// Whether some zones are behind NAT; drawn from the seed if not given.
+    pub nat: Option<bool>,
     /// Show events as they come, on standard error.
     pub echo: bool,
 }

@@ -4,7 +4,7 @@
 use super::clients::{BUCKET, Failure, Site};
 use super::knobs::Knobs;
 use super::log::Log;
-use super::options::{Bug, Options, Workload};
+use super::options::{Bug, Members, Options, Workload};
 use super::run::set_up;
 use super::world::World;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ async fn cluster(
     change: impl FnOnce(&mut Knobs),
 ) -> Site {
     let options =
-        Options { seed: 1, nodes: Some(3), workload: Some(Workload::Objects), bug, ..Options::default() };
+        Options { seed: 1, nodes: Some(3), workload: Some(Workload::Objects), bug, members: Some(Members::Secret), nat: Some(false), ..Options::default() };
     let mut knobs = Knobs::draw(&options);
     knobs.storage.truncate(3);
     knobs.storage.iter_mut().for_each(|host| host.clock_offset = 0);

@@ -1,7 +1,9 @@
 //! Round trips, counted: on a simulated cluster whose zones lie equally far apart, without faults, what a request takes in
 //! units of the time from zone to zone and back (`common/docs/design.md`, "Round trips"). Whatever is done within a zone is small next to that.
 
+use super::bridged::behind_nat;
 use super::clients::{BUCKET, Failure, Site};
+use super::net::Inbound;
 use super::quiet::{self, BLOCK, ONE_WAY};
 use hayloft_gateway::domain::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
@@ -129,5 +131,29 @@ fn writers_at_one_gateway_do_not_take_the_row_from_one_another() {
             });
         let most = 3 * 2 * ONE_WAY * writers as u32;
         assert!(took.max().unwrap() < most + ONE_WAY, "more than {most:?}");
+    });
+}
+
+/// The bridge is in the gateway's zone, so the way through it is as long as the direct one.
+#[test]
+fn small_operations_take_one_round_trip_through_a_bridge() {
+    behind_nat(Inbound::Dropped, &[0], |site| async move {
+        let (bridge, gateway) = (3, 4);
+        assert_eq!(site.world.bridges_of(gateway), [bridge]);
+        put(&site, "warm", 100, None, Duration::ZERO).await.1.unwrap();
+        let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
+        done.unwrap();
+        assert_eq!(round_trips(took), 1, "put");
+        let start = Instant::now();
+        let three = site.call(0, |front| {
+            Box::pin(async move {
+                let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
+                objects.open(&bucket, "key", None).await?;
+                objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
+                objects.delete(&bucket, "key").await
+            })
+        });
+        three.await.unwrap();
+        assert_eq!(round_trips(start.elapsed()), 3, "get, list, delete");
     });
 }

@@ -7,8 +7,8 @@ use super::knobs::Knobs;
 use super::log::{FAULT, Log};
 use super::options::{Bug, Options};
 use super::report::Report;
-use super::world::{Front, World};
-use super::{contend, faults, health, k2v, keep, operator, settle, workload};
+use super::world::{Front, Standing, World};
+use super::{contend, faults, health, k2v, keep, members, operator, settle, workload};
 use crate::check;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_gateway::domain::{DomainError, NewBucket};
@@ -51,6 +51,7 @@ pub(super) async fn whole(options: &Options) -> Report {
         Ok(()) => rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice)).await,
         Err(error) => world.fault(format!("set-up failed: {error:#}")),
     }
+    members::check_roles(&site).await;
     health::check(&site).await;
     let (writes, bytes, digest) = world.network.digest();
     log.event("t", format!("network: {writes} writes, {bytes} bytes, {digest}"));
@@ -75,7 +76,8 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
     }
     world.apply_layout().await?;
     let mut tries = 0;
-    for gateway in 0..world.knobs.gateways.len() {
+let is_member = |gateway: &usize| world.standing(world.knobs.storage.len() + gateway) == Standing::Member;
+    for gateway in (0..world.knobs.gateways.len()).filter(is_member) {
         loop {
             let front = world.front(gateway).ok_or_else(|| anyhow::anyhow!("a gateway is down"))?;
             let new = NewBucket { global_alias: Some(BUCKET.into()), ..NewBucket::default() };
@@ -130,6 +132,7 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
     // Three copies, of which two make a quorum.
     let ledger = Ledger::new(1);
     world.tester.spawn("network digest", digests(world.clone()));
+members::start(site);
     for _ in 0..world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
@@ -152,7 +155,9 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
         followers = followed;
         tokio::time::sleep((until + FAULTS_END).saturating_sub(world.log.now())).await;
         faults::heal(world);
+members::finish(world).await;
         tokio::time::sleep(SETTLE).await;
+members::at_rest(site).await;
         answers(site).await;
         settle::settle(world, &ledger).await;
         at_rest(site).await;

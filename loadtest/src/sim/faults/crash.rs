@@ -10,7 +10,7 @@ use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
 /// Crashes a host and starts it again later.
-pub(super) fn crash(world: &World, random: &mut StdRng, host: HostId) {
+pub(in super::super) fn crash(world: &World, random: &mut StdRng, host: HostId) {
     let (told, seed, hold) = (random.random_bool(0.5), random.next_u64(), hold(random));
     let how = if told { "crashes" } else { "falls silent" };
     world.log.event(FAULT, format!("{} {how} for {hold:?}", world.name(host)));

@@ -1,8 +1,8 @@
-//! Faults of stored data: rotten bits, disks lost and full, metadata full, lost and torn.
+//! Faults of stored data: rotten bits, disks lost and full, metadata full, lost and torn, roster files that fail.
 
 use super::super::log::FAULT;
-use super::super::world::World;
-use super::draw::{any_storage, hold, later};
+use super::super::world::{World, WriteFault};
+use super::draw::{any, any_storage, hold, later};
 use super::ledger::Ledger;
 use hayloft_storage::blocks::MARKER;
 use rand::rngs::StdRng;
@@ -115,4 +115,20 @@ pub(super) fn torn_snapshots(world: &World, random: &mut StdRng) {
     let metadata = world.metadata(host);
     metadata.tear_snapshots(true);
     later(world, hold, move |_| metadata.tear_snapshots(false));
+}
+
+/// Writes of a host's roster file are slow or fail for a while. The registrar's matter most.
+pub(super) fn roster_disk(world: &World, random: &mut StdRng) {
+    let registrar = Some(world.knobs.members.anchor).filter(|host| world.knobs.may_fail(*host));
+    let registrar = registrar.filter(|_| random.random_bool(0.5));
+    let Some(host) = registrar.or_else(|| any(random, &world.victims(true, true))) else { return };
+    let fault = match random.random_range(0..3) {
+        0 => WriteFault::FailsBefore,
+        1 => WriteFault::FailsAfter,
+        _ => WriteFault::Slow(Duration::from_millis(random.random_range(100..25_000))),
+    };
+    let (disk, hold) = (world.roster_disk(host), hold(random));
+    world.log.event(FAULT, format!("roster file of {}: {fault:?} for {hold:?}", world.name(host)));
+    disk.set_fault(Some(fault));
+    later(world, hold, move |_| disk.set_fault(None));
 }

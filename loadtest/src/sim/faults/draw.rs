@@ -13,7 +13,7 @@ pub(super) fn hold(random: &mut StdRng) -> Duration {
 }
 
 /// One of these hosts.
-pub(super) fn any(random: &mut StdRng, of: &[HostId]) -> Option<HostId> {
+pub(in super::super) fn any(random: &mut StdRng, of: &[HostId]) -> Option<HostId> {
     (!of.is_empty()).then(|| of[random.random_range(0..of.len())])
 }
 
@@ -23,7 +23,7 @@ pub(super) fn any_storage(world: &World, random: &mut StdRng) -> Option<HostId> 
 }
 
 /// Does `then` after a while.
-pub(super) fn later(world: &World, after: Duration, then: impl FnOnce(&World) + Send + 'static) {
+pub(in super::super) fn later(world: &World, after: Duration, then: impl FnOnce(&World) + Send + 'static) {
     let this = world.clone();
     world.tester.spawn("fault's end", async move {
         tokio::time::sleep(after).await;

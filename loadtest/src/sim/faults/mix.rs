@@ -30,9 +30,13 @@ pub(in super::super) enum Kind {
     MetadataFull,
     MetadataLost,
     TornSnapshots,
+    MappingsLost,
+    CrashBridge,
+    SlowBridge,
+    RosterDisk,
 }
 
-/// Every kind with its usual weight.
+/// Every kind that any cluster can have, with its usual weight.
 const USUAL: [(Kind, u32); 22] = [
     (Kind::CutHost, 20),
     (Kind::CutPair, 10),
@@ -83,6 +87,11 @@ impl Mix {
             mix.push((Kind::Crash, 1));
         }
         Self(mix)
+    }
+
+    /// Adds a kind that only some clusters can have.
+    pub(in super::super) fn add(&mut self, kind: Kind, weight: u32) {
+        self.0.push((kind, weight));
     }
 
     /// Draws by weight; none if nothing is left.

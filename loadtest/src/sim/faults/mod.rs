@@ -6,18 +6,20 @@
 //!   in the middle of an operation before such a crash, failed syncs, power cuts of the whole cluster;
 //! - [`slow`]: slow machines and disks, machines that stand still and go on, wall clocks that jump by up to ten years;
 //! - [`data`]: disks lost, away for a while, full and rotten, metadata full and lost, a state of the
-//!   metadata that is half of one write and half of another.
+//!   metadata that is half of one write and half of another, and a roster file whose writes are slow or fail;
+//! - [`routes`]: NAT mappings that vanish, and bridges that crash or are slow while they carry connections.
 //!
 //! Which kinds a run has, and how often each strikes, is part of the seed ([`mix`]). What destroys data durably asks
 //! the [`ledger`] first: never more copies than the promise allows.
 
-mod crash;
+pub(super) mod crash;
 mod data;
-mod draw;
+pub(super) mod draw;
 pub(super) mod ledger;
 pub(super) mod links;
 pub(super) mod mix;
-mod slow;
+mod routes;
+pub(super) mod slow;
 
 use super::log::FAULT;
 use super::world::World;
@@ -66,6 +68,10 @@ fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
         Kind::MetadataFull => data::metadata_full(world, random),
         Kind::MetadataLost => data::metadata_lost(world, ledger, random),
         Kind::TornSnapshots => data::torn_snapshots(world, random),
+Kind::MappingsLost => routes::mappings_lost(world, random),
+Kind::CrashBridge => routes::crash_bridge(world, random),
+Kind::SlowBridge => routes::slow_bridge(world, random),
+Kind::RosterDisk => data::roster_disk(world, random),
     }
 }
 

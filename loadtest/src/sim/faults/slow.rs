@@ -2,6 +2,7 @@
 
 use super::super::knobs::clock_offset;
 use super::super::log::FAULT;
+use super::super::net::HostId;
 use super::super::world::World;
 use super::draw::{any, any_storage, hold, later};
 use rand::RngExt as _;
@@ -34,6 +35,10 @@ pub(super) fn pause(world: &World, random: &mut StdRng) {
     let Some(host) = any(random, &world.victims(true, true)).filter(|host| world.is_up(*host)) else {
         return;
     };
+    pause_host(world, random, host);
+}
+
+pub(in super::super) fn pause_host(world: &World, random: &mut StdRng, host: HostId) {
     let hold = hold(random) * random.random_range(1..4);
     world.log.event(FAULT, format!("{} stands still for {hold:?}", world.name(host)));
     world.pause(host, true);

@@ -1,5 +1,11 @@
 //! What a seed decides before anything runs: how many hosts, where, how far apart, and settings drawn small or odd.
 
+mod members;
+mod nat;
+
+pub(super) use members::{JoinPlan, MemberKnobs, Rival};
+pub(super) use nat::Nat;
+
 use super::faults::mix::Mix;
 use super::net::HostId;
 use super::options::{Bug, Options, Workload};
@@ -84,6 +90,8 @@ pub(super) struct Knobs {
     /// Phases of faults, each with a time to come to rest behind it.
     pub(super) rounds: u32,
     pub(super) rpc: Limits,
+    pub(super) members: MemberKnobs,
+    pub(super) nat: Nat,
 }
 
 /// Weights of the kinds of request.
@@ -169,6 +177,16 @@ impl Knobs {
 
     /// Draws everything.
     pub(super) fn draw(options: &Options) -> Self {
+let mut knobs = Self::draw_with_secret(options);
+// Storage hosts are added first, because the gateways' numbers follow theirs.
+knobs.draw_anchor(options);
+knobs.draw_members(options);
+knobs.draw_nat(options);
+knobs
+}
+
+/// A cluster with a secret, in which every node is reachable.
+fn draw_with_secret(options: &Options) -> Self {
         let random = &mut rng(options.seed, "knobs");
         let drawn = random.random_range(3..=6);
         let nodes = options.nodes.unwrap_or(drawn).max(ZONES);
@@ -260,6 +278,8 @@ impl Knobs {
             long: random.random_bool(0.04),
             rounds: pick(random, &[1, 1, 2]),
             rpc: rpc(random),
+members: MemberKnobs::default(),
+nat: Nat::default(),
         }
     }
 }

@@ -1,0 +1,79 @@
+//! Staged faults of a cluster whose three nodes are all behind NAT: how soon it serves requests again.
+
+use super::clients::Site;
+use super::knobs::{Knobs, Nat};
+use super::net::{HostId, Inbound};
+use super::options::Members;
+use super::quiet::{BLOCK, on_a_changed_cluster, put};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A silent connection is given up after 10 s. The node then has to reach a bridge again, and the gateway the node.
+const RECOVERY: Duration = Duration::from_secs(25);
+
+/// Runs `test` with a gateway in zone 0, and a bridge without data in each of `zones`.
+pub(super) fn behind_nat<F: Future<Output = ()>>(inbound: Inbound, zones: &[usize], test: impl FnOnce(Site) -> F) {
+    let change = |knobs: &mut Knobs| {
+        (knobs.members.kind, knobs.victims) = (Members::Roster, None);
+        knobs.nat = Nat { closed: vec![0, 1, 2], inbound };
+        for zone in zones {
+            knobs.add_bridge(*zone, 0);
+        }
+    };
+    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+}
+
+fn gateway(site: &Site) -> HostId {
+    site.world.knobs.storage.len()
+}
+
+/// Strikes in the middle of an upload. Then an upload must succeed in time, and be readable.
+async fn recovers_from(site: &Site, fault: impl FnOnce()) {
+    assert!(site.put("t", 0, "before", 3 * BLOCK as u64, 0).await);
+    let upload = put(site, 0, "during", 20 * BLOCK, None, Duration::from_millis(100));
+    let recovery = async {
+        sleep(Duration::from_secs(1)).await;
+        fault();
+        let start = Instant::now();
+        while !site.put("t", 0, "after", 3 * BLOCK as u64, 0).await && start.elapsed() < RECOVERY {
+            sleep(Duration::from_millis(500)).await;
+        }
+        assert!(start.elapsed() < RECOVERY, "{:?}", start.elapsed());
+    };
+    // The interrupted upload may fail.
+    let (_, ()) = tokio::join!(biased; upload, recovery);
+    for key in ["before", "after"] {
+        site.get("t", 0, key, None).await.unwrap();
+    }
+    assert!(site.violations.lock().is_empty());
+}
+
+#[test]
+fn another_bridge_takes_over_from_one_that_dies() {
+    for (inbound, told) in [(Inbound::Dropped, false), (Inbound::Dropped, true), (Inbound::Refused, false)] {
+        behind_nat(inbound, &[0, 1], |site| async move {
+            let bridge = site.world.bridges_of(gateway(&site))[0];
+            recovers_from(&site, || site.world.crash(bridge, told, 0)).await;
+            assert!(!site.world.bridges_of(gateway(&site)).contains(&bridge));
+        });
+    }
+}
+
+#[test]
+fn connections_return_when_the_only_bridge_restarts() {
+    behind_nat(Inbound::Dropped, &[1], |site| async move {
+        let restart = || {
+            site.world.crash(3, false, 0);
+            site.world.start(3);
+        };
+        recovers_from(&site, restart).await;
+    });
+}
+
+#[test]
+fn connections_return_when_all_mappings_vanish() {
+    behind_nat(Inbound::Dropped, &[1], |site| async move {
+        let world = &site.world;
+        recovers_from(&site, || world.hosts().for_each(|host| world.network.drop_mappings(host, 3))).await;
+    });
+}

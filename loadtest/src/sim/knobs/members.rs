@@ -1,0 +1,139 @@
+//! What a seed decides about membership: secret or roster, and which machines join and leave.
+
+use super::{HostKnobs, Knobs, ZONES, clock_offset, pick, rng};
+use crate::sim::faults::mix::Kind;
+use crate::sim::net::HostId;
+use crate::sim::options::{Bug, Members, Options};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+/// See the module's head.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct MemberKnobs {
+    pub(in crate::sim) kind: Members,
+    /// A node that accepts connections from everywhere, and is the registrar of all invitations.
+    pub(in crate::sim) anchor: HostId,
+    /// Nodes that the roster allows only to be bridges.
+    pub(in crate::sim) bridges: Vec<HostId>,
+    /// Nodes that never get a role in the layout: the bridges, and those that join only to be removed again.
+    pub(in crate::sim) without_data: Vec<HostId>,
+    pub(in crate::sim) joins: Vec<JoinPlan>,
+}
+
+/// One invitation, and the machines that try to use it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct JoinPlan {
+    pub(in crate::sim) applicant: HostId,
+    pub(in crate::sim) rival: Option<(HostId, Rival)>,
+    /// The machine that is admitted is removed again later.
+    pub(in crate::sim) leaves: bool,
+}
+
+/// When a second machine presents the same token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Rival {
+    AtOnce,
+    /// After the first has joined and the registrar has restarted.
+    Later,
+}
+
+impl Default for MemberKnobs {
+    fn default() -> Self {
+        Self { kind: Members::Secret, anchor: 0, bridges: Vec::new(), without_data: Vec::new(), joins: Vec::new() }
+    }
+}
+
+impl JoinPlan {
+    pub(in crate::sim) fn hosts(self) -> impl Iterator<Item = HostId> {
+        [self.applicant].into_iter().chain(self.rival.map(|(host, _)| host))
+    }
+}
+
+impl MemberKnobs {
+    pub(in crate::sim) fn starts_with_roster(&self) -> bool {
+        matches!(self.kind, Members::Roster | Members::Joining)
+    }
+
+    /// Whether a host is not a member at first.
+    pub(in crate::sim) fn joins_later(&self, host: HostId) -> bool {
+        self.joins.iter().flat_map(|plan| plan.hosts()).any(|other| other == host)
+    }
+}
+
+impl Knobs {
+    /// Whether the cluster depends on a node for joining or for its routes, so that it must not be lost for good.
+    pub(in crate::sim) fn must_stay(&self, host: HostId) -> bool {
+        host == self.members.anchor && !(self.members.joins.is_empty() && self.nat.closed.is_empty())
+    }
+
+    /// Adds a storage host without a role. Faults strike it if they strike the other nodes of its zone.
+    pub(in crate::sim) fn add_node(&mut self, zone: usize, clock_offset: i64) -> HostId {
+        let host = self.storage.len();
+        if let Some(victims) = &mut self.victims {
+            let is_struck = victims.iter().any(|victim| self.storage.get(*victim).is_some_and(|node| node.zone == zone));
+            victims.iter_mut().filter(|victim| **victim >= host).for_each(|gateway| *gateway += 1);
+            victims.extend(is_struck.then_some(host));
+        }
+        self.storage.push(HostKnobs { zone, clock_offset });
+        host
+    }
+
+    /// Adds a node that is only a bridge.
+    pub(in crate::sim) fn add_bridge(&mut self, zone: usize, clock_offset: i64) -> HostId {
+        let host = self.add_node(zone, clock_offset);
+        self.members.bridges.push(host);
+        self.members.without_data.push(host);
+        host
+    }
+
+    /// If faults spare a part of the cluster, the anchor belongs to it.
+    pub(super) fn draw_anchor(&mut self, options: &Options) {
+        let random = &mut rng(options.seed, "anchor");
+        let is_spared = |host: &HostId| self.victims.is_none() || !self.may_fail(*host);
+        let anchor = pick(random, &(0..self.storage.len()).filter(is_spared).collect::<Vec<_>>());
+        self.members.anchor = if Self::has_nat(options) && random.random_bool(0.4) {
+            self.add_bridge(self.storage[anchor].zone, clock_offset(random))
+        } else {
+            anchor
+        };
+    }
+
+    pub(super) fn draw_members(&mut self, options: &Options) {
+        use Members::{Conversion, Joining, Roster, Secret};
+        let random = &mut rng(options.seed, "members");
+        let drawn = match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
+            _ if options.bug.is_some_and(Bug::needs_joining) => Joining,
+            // Turmoil needs exactly one spare node for each node in the layout.
+            Joining if self.turmoil => Roster,
+            drawn => drawn,
+        };
+        self.members.kind = options.members.unwrap_or(drawn);
+        if matches!(self.members.kind, Joining | Conversion) {
+            self.mix.add(Kind::RosterDisk, 25);
+        }
+        if self.members.kind != Joining {
+            return;
+        }
+        for _ in 0..random.random_range(1..=2) {
+            self.draw_join(random);
+        }
+        // A gateway that faults spare would have to serve its clients before it has joined.
+        let gateway = self.storage.len() + self.gateways.len() - 1;
+        if self.may_fail(gateway) && random.random_bool(0.3) {
+            self.members.joins.push(JoinPlan { applicant: gateway, rival: None, leaves: false });
+        }
+    }
+
+    fn draw_join(&mut self, random: &mut StdRng) {
+        let (zone, is_bridge, leaves) = (random.random_range(0..ZONES), random.random_bool(0.25), random.random_bool(0.6));
+        let mut add = |random: &mut StdRng| {
+            let offset = clock_offset(random);
+            if is_bridge { self.add_bridge(zone, offset) } else { self.add_node(zone, offset) }
+        };
+        let applicant = add(random);
+        let rival = pick(random, &[None, Some(Rival::AtOnce), Some(Rival::Later)]).map(|when| (add(random), when));
+        let plan = JoinPlan { applicant, rival, leaves };
+        self.members.without_data.extend(plan.hosts().filter(|_| leaves && !is_bridge));
+        self.members.joins.push(plan);
+    }
+}

@@ -1,0 +1,42 @@
+//! What a seed decides about reachability: which nodes accept no connections from other zones.
+
+use super::{Knobs, ZONES, pick, rng};
+use crate::sim::faults::mix::Kind;
+use crate::sim::net::{HostId, Inbound};
+use crate::sim::options::Options;
+use rand::RngExt as _;
+
+/// See the module's head.
+#[derive(Clone, Debug, Default)]
+pub(in crate::sim) struct Nat {
+    pub(in crate::sim) closed: Vec<HostId>,
+    pub(in crate::sim) inbound: Inbound,
+}
+
+impl Knobs {
+    /// Whether a node can be dialled only from its own zone.
+    pub(in crate::sim) fn is_closed(&self, host: HostId) -> bool {
+        self.nat.closed.contains(&host)
+    }
+
+    pub(super) fn has_nat(options: &Options) -> bool {
+        options.nat.unwrap_or_else(|| rng(options.seed, "has NAT").random_bool(0.4))
+    }
+
+    /// Two zones or all three are behind NAT. The anchor's port is forwarded.
+    pub(super) fn draw_nat(&mut self, options: &Options) {
+        if !Self::has_nat(options) {
+            return;
+        }
+        let random = &mut rng(options.seed, "NAT");
+        let open_zone = random.random_bool(0.6).then(|| random.random_range(0..ZONES));
+        let is_closed = |host: &HostId| *host != self.members.anchor && Some(self.storage[*host].zone) != open_zone;
+        self.nat = Nat {
+            closed: (0..self.storage.len()).filter(is_closed).collect(),
+            inbound: pick(random, &[Inbound::Dropped, Inbound::Dropped, Inbound::Refused]),
+        };
+        for kind in [Kind::MappingsLost, Kind::CrashBridge, Kind::SlowBridge] {
+            self.mix.add(kind, pick(random, &[0, 15, 40]));
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! What must hold for rosters, removed machines and roles once all faults have ended.
+
+use super::remove::{call, successful_calls};
+use crate::sim::clients::Site;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::options::Members;
+use crate::sim::world::{Standing, World};
+use hayloft_common::hash::Hash;
+use hayloft_common::layout::StagedChanges;
+use hayloft_common::schema::TableId;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::Message;
+use hayloft_proto::message::block::GetBlock;
+use hayloft_proto::message::membership::StageChanges;
+use hayloft_proto::message::operate::ListWorkers;
+use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
+use hayloft_proto::roster::InvitationState;
+use std::time::Duration;
+
+/// A save that failed is repeated after a minute at the latest.
+const SAVED_WITHIN: Duration = Duration::from_secs(90);
+
+/// Checks the rosters and the removed machines, and then switches those off.
+pub(in crate::sim) async fn at_rest(site: &Site) {
+    let world = &site.world;
+    if world.knobs.members.kind == Members::Secret {
+        return;
+    }
+    let end = world.log.now() + SAVED_WITHIN;
+    while let Err(wrong) = rosters_agree(world) {
+        if world.log.now() >= end {
+            return world.fault(format!("the rosters do not converge: {wrong}"));
+        }
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    for removed in world.hosts_that_are(Standing::Removed) {
+        for contact in contacts(world, removed).await {
+            world.fault(format!("{} was removed, but {contact}", world.name(removed)));
+        }
+        site.tally("removal: cut off");
+        world.log.event(FAULT, format!("{} is switched off", world.name(removed)));
+        world.crash(removed, false, 0);
+        world.set_standing(removed, Standing::Gone);
+    }
+}
+
+/// Every member has the same roster, in memory and in its file, and that roster has the right machines.
+pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
+    let mut common = None;
+    for host in world.hosts_that_are(Standing::Member) {
+        let name = world.name(host);
+        let roster = world.membership(host).and_then(|running| running.cluster().pool().trust().roster());
+        let roster = roster.ok_or_else(|| format!("{name} does not run with a roster"))?;
+        let saved = world.roster_disk(host).load().map_err(|error| format!("{name}: {error}"))?;
+        if saved.is_none_or(|saved| saved.roster.digest() != roster.digest()) {
+            return Err(format!("{name} has not saved its roster"));
+        }
+        if common.get_or_insert_with(|| roster.clone()).digest() != roster.digest() {
+            return Err(format!("{name} has another roster than the hosts before it"));
+        }
+    }
+    let roster = common.ok_or("there is no member")?;
+    if roster.invitations().any(|invited| invited.state == InvitationState::UsedTwice) {
+        return Err("an invitation was used twice".into());
+    }
+    if world.knobs.members.kind == Members::Conversion && !roster.is_secret_retired() {
+        return Err("the secret is not retired".into());
+    }
+    for host in world.hosts() {
+        let (id, standing) = (world.id(host), world.standing(host));
+        let is_right = match standing {
+            Standing::Member => roster.member(id).is_some(),
+            Standing::Removed => roster.is_removed(id),
+            Standing::Applicant => roster.member(id).is_none(),
+            // A machine that was refused has no roster of its own, unlike a member that died.
+            Standing::Gone => {
+                let was_refused = world.knobs.members.joins_later(host) && matches!(world.roster_disk(host).load(), Ok(None));
+                !was_refused || roster.member(id).is_none()
+            }
+        };
+        if !is_right {
+            return Err(format!("{} is {standing:?}, but not by the roster", world.name(host)));
+        }
+    }
+    Ok(())
+}
+
+/// Describes every way in which a removed machine still takes part in the cluster.
+pub(super) async fn contacts(world: &World, removed: HostId) -> Vec<String> {
+    let members = world.hosts_that_are(Standing::Member);
+    let mut found = successful_calls(world, removed, &members).await;
+    for member in members {
+        for (from, to) in [(removed, member), (member, removed)] {
+            if world.membership(from).is_some_and(|from| from.cluster().pool().peer_stats(world.id(to)).connected) {
+                found.push(format!("{} is connected to {}", world.name(from), world.name(to)));
+            }
+        }
+        if world.bridges_of(member).contains(&removed) {
+            found.push(format!("{} uses it as a bridge", world.name(member)));
+        }
+    }
+    found
+}
+
+/// No member was refused for its role during the run; and each node is refused what its role does not allow.
+pub(in crate::sim) async fn check_roles(site: &Site) {
+    let world = &site.world;
+    if let count @ 1.. = world.forbidden() {
+        world.fault(format!("{count} requests of honest members were forbidden; -vv shows them"));
+    }
+    let Some(front) = world.front(0) else { return };
+    if world.knobs.members.kind == Members::Secret || !world.faults().is_empty() {
+        return;
+    }
+    let layout = front.membership.cluster().layout();
+    let has_role = |host: HostId| layout.has_role(world.id(host));
+    let nodes: Vec<HostId> = world.storage_hosts().filter(|host| world.standing(*host) == Standing::Member).collect();
+    for from in nodes.iter().copied() {
+        let Some(to) = nodes.iter().copied().find(|to| *to != from && has_role(*to)) else { continue };
+        let pair = (from, to);
+        let is_bridge = world.knobs.members.bridges.contains(&from);
+        let data_refusal = if has_role(from) || is_bridge { RemoteCode::Forbidden } else { RemoteCode::NotReady };
+        expect_refusal(site, pair, WriteRows { mode: WriteMode::Put, rows: Vec::new() }, data_refusal).await;
+        expect_refusal(site, pair, ListWorkers {}, RemoteCode::Forbidden).await;
+        expect_refusal(site, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden).await;
+        if !has_role(from) {
+            let row = ReadRow { table: TableId::Object, partition_key: vec![0; 32], sort_key: Vec::new() };
+            expect_refusal(site, pair, row, data_refusal).await;
+            expect_refusal(site, pair, GetBlock { block: Hash::of(b"") }, data_refusal).await;
+        }
+    }
+}
+
+async fn expect_refusal<M: Message>(site: &Site, (from, to): (HostId, HostId), message: M, expected: RemoteCode) {
+    let world = &site.world;
+    match call(world, from, to, message).await {
+        // Nodes also answer `NotReady` for other reasons than the sender's role.
+        Some(Err(RpcError::Remote { code, message })) if code == expected && message.contains(" send ") => {
+            site.tally("roles: refused");
+        }
+        other => world.fault(format!(
+            "{} from {} to {} must be refused with {expected:?}, but ended with {other:?}",
+            M::NAME,
+            world.name(from),
+            world.name(to)
+        )),
+    }
+}

@@ -1,0 +1,57 @@
+//! Converts a cluster from the secret to a roster, as `hayloft init --existing` does: one machine at a time, then the secret
+//! is retired, and then daemons restart without it.
+
+use super::pause;
+use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use crate::sim::clients::Site;
+use crate::sim::faults::crash::crash;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::world::World;
+use hayloft_proto::roster::Statement;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+
+pub(super) async fn convert(site: Site) {
+    let world = &site.world;
+    let random = &mut world.rng("conversion");
+    pause(world, random).await;
+    let mut hosts: Vec<HostId> = world.hosts().collect();
+    hosts.shuffle(random);
+    for host in &hosts {
+        world.log.event(FAULT, format!("{} is added to the roster", world.name(*host)));
+        publish(world, random, Statement::Add(world.grant(*host), world.machine_keys(*host))).await;
+    }
+    // A member without a roster can only get one from a peer that still has the secret.
+    let is_converted = |host: &HostId| {
+        let saved = world.roster_disk(*host).load().ok().flatten();
+        world.is_gone(*host) || saved.is_some_and(|saved| saved.roster.member(world.id(*host)).is_some())
+    };
+    while !hosts.iter().all(is_converted) {
+        tokio::time::sleep(RETRY).await;
+    }
+    world.log.event(FAULT, "the secret is retired");
+    publish(world, random, Statement::RetireSecret).await;
+    site.tally("conversion: done");
+    for host in world.victims(true, true) {
+        if random.random_bool(0.5) {
+            crash(world, random, host);
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+/// Repeats a statement of the root key until a gateway has saved it.
+async fn publish(world: &World, random: &mut StdRng, statement: Statement) {
+    loop {
+        // The secret can only be retired with a roster that has every member.
+        let is_last = statement == Statement::RetireSecret;
+        let gateway = choose_gateway(world, random, |roster| !is_last || roster.members().count() == world.hosts().len()).await;
+        sign(world, gateway, Signer::Root, |_| statement.clone());
+        if !push(world, gateway).await.is_empty() {
+            return;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}

@@ -1,0 +1,293 @@
+//! An invitation and its use, with crashes of each party at each step.
+//!
+//! Checked here: a token admits exactly one of the machines that present it, whatever is interrupted and repeated, and an expired
+//! token admits none.
+
+use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use crate::sim::clients::Site;
+use crate::sim::faults::crash::crash;
+use crate::sim::faults::draw::later;
+use crate::sim::knobs::{JoinPlan, Rival};
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::secure::PlainSecure;
+use crate::sim::world::{Moment, Promise, Standing, World, address};
+use hayloft_common::env::Env;
+use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Joined};
+use hayloft_proto::roster::{Invitation, InvitationState, Statement, Token};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Earlier and later than any simulated clock, which may be ten years off.
+const EXPIRED_MS: u64 = 1_400_000_000_000;
+const VALID_MS: u64 = 2_200_000_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Party {
+    Applicant,
+    Registrar,
+    /// The gateway that made the invitation.
+    Gateway,
+}
+
+/// The points of a join, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Only the gateway's memory has the invitation.
+    Signed,
+    /// The registrar writes the invitation.
+    SavingInvitation(Moment),
+    /// The question about the token, or its answer, is on the way.
+    Inspecting,
+    Inspected,
+    /// The application, or its answer, is on the way.
+    Applying,
+    /// The registrar writes the admission.
+    SavingAdmission(Moment),
+    /// The machine has the answer, but has not saved it.
+    Admitted,
+    /// The machine has saved its roster, but not started its daemon.
+    Installed,
+    /// The daemon makes its first connections.
+    Starting,
+}
+
+pub(super) const PARTIES: [Party; 3] = [Party::Applicant, Party::Registrar, Party::Gateway];
+pub(super) const STEPS: [Step; 11] = [
+    Step::Signed,
+    Step::SavingInvitation(Moment::BeforeWrite),
+    Step::SavingInvitation(Moment::AfterWrite),
+    Step::Inspecting,
+    Step::Inspected,
+    Step::Applying,
+    Step::SavingAdmission(Moment::BeforeWrite),
+    Step::SavingAdmission(Moment::AfterWrite),
+    Step::Admitted,
+    Step::Installed,
+    Step::Starting,
+];
+
+/// A party crashes when the join first reaches a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Crash(pub(super) Party, pub(super) Step);
+
+impl Crash {
+    pub(super) fn draw(random: &mut StdRng) -> Self {
+        Self(PARTIES[random.random_range(0..PARTIES.len())], STEPS[random.random_range(0..STEPS.len())])
+    }
+}
+
+/// One invitation's course; cheap to clone.
+#[derive(Clone)]
+pub(super) struct Join {
+    site: Site,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    crashes: Vec<Crash>,
+    random: StdRng,
+    gateway: Option<HostId>,
+    /// The machines that were told that they are members.
+    admitted: Vec<HostId>,
+}
+
+/// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are gone.
+pub(super) async fn join(site: &Site, random: &mut StdRng, plan: JoinPlan, crashes: Vec<Crash>) -> Option<HostId> {
+    let (world, join) = (&site.world, Join::new(site, random, crashes));
+    let token = join.invite(random, plan.applicant, VALID_MS).await;
+    let refusals = match plan.rival {
+        None => vec![join.enter(&token, plan.applicant).await],
+        Some((rival, Rival::AtOnce)) => {
+            let (one, other) = futures::future::join(join.enter(&token, plan.applicant), join.enter(&token, rival)).await;
+            vec![one, other]
+        }
+        Some((rival, Rival::Later)) => {
+            let first = join.enter(&token, plan.applicant).await;
+            join.crash(world.knobs.members.anchor);
+            vec![first, join.enter(&token, rival).await]
+        }
+    };
+    for (host, result) in plan.hosts().zip(refusals) {
+        match result {
+            Ok(()) => site.tally("join: admitted"),
+            Err(error) => {
+                world.crash(host, true, 0);
+                world.set_standing(host, Standing::Gone);
+                if matches!(error, JoinError::Refused(JoinRefusal::Used)) {
+                    site.tally("join: token was used");
+                } else {
+                    world.fault(format!("{} cannot join with a valid token: {error}", world.name(host)));
+                }
+            }
+        }
+    }
+    let admitted = join.state.lock().admitted.clone();
+    match admitted[..] {
+        [host] if !world.is_gone(host) => Some(host),
+        _ => {
+            world.fault(format!("one machine of {plan:?} must be admitted for good, but these were: {admitted:?}"));
+            None
+        }
+    }
+}
+
+/// Presents a token that has expired, which must be refused.
+pub(super) async fn try_expired_token(site: &Site, random: &mut StdRng, host: HostId) {
+    let join = Join::new(site, random, Vec::new());
+    let token = join.invite(random, host, EXPIRED_MS).await;
+    match join.apply(&token, host).await {
+        Err(JoinError::Refused(JoinRefusal::Expired)) => site.tally("join: token has expired"),
+        other => site.world.fault(format!("an expired token was answered with {:?}", other.map(|_| "an admission"))),
+    }
+}
+
+impl Join {
+    pub(super) fn new(site: &Site, random: &mut StdRng, crashes: Vec<Crash>) -> Self {
+        let state = State { crashes, random: StdRng::from_rng(random), gateway: None, admitted: Vec::new() };
+        Self { site: site.clone(), state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Crashes a host for a while, if faults may strike it.
+    fn crash(&self, host: HostId) -> bool {
+        let world = &self.site.world;
+        let may_crash = world.knobs.may_fail(host) || world.standing(host) == Standing::Applicant;
+        if may_crash {
+            let mut random = StdRng::from_rng(&mut self.state.lock().random);
+            crash(world, &mut random, host);
+        }
+        may_crash
+    }
+
+    /// Carries out the crashes that are planned for a step.
+    fn reach(&self, step: Step, applicant: HostId) {
+        let (due, gateway): (Vec<Crash>, _) = {
+            let mut state = self.state.lock();
+            (state.crashes.extract_if(.., |crash| crash.1 == step).collect(), state.gateway)
+        };
+        for Crash(party, _) in due {
+            let host = match party {
+                Party::Applicant => Some(applicant),
+                Party::Registrar => Some(self.site.world.knobs.members.anchor),
+                Party::Gateway => gateway,
+            };
+            if host.is_some_and(|host| self.crash(host)) {
+                self.site.world.log.event(FAULT, format!("that was the {party:?} of a join, at {step:?}"));
+                self.site.tally(&format!("join: crash of the {party:?} at {step:?}"));
+            }
+        }
+    }
+
+    /// Reaches a step at some time within an exchange with the registrar, which takes three round trips.
+    fn reach_soon(&self, step: Step, applicant: HostId) {
+        let world = &self.site.world;
+        let (one_way, _) = world.knobs.latency[world.zone(applicant)][world.zone(world.knobs.members.anchor)];
+        let delay = (6 * one_way).mul_f64(self.state.lock().random.random_range(0.0..1.0));
+        let this = self.clone();
+        later(world, delay, move |_| this.reach(step, applicant));
+    }
+
+    /// Makes invitations until the registrar has saved one. An operator never sees the token of an attempt that failed.
+    pub(super) async fn invite(&self, random: &mut StdRng, applicant: HostId, expires_ms: u64) -> Token {
+        let world = &self.site.world;
+        let (registrar, grant) = (world.knobs.members.anchor, world.grant(applicant));
+        let signer = if grant.gateway || random.random_bool(0.3) { Signer::Root } else { Signer::Gateway };
+        loop {
+            let gateway = choose_gateway(world, random, |_| true).await;
+            self.state.lock().gateway = Some(gateway);
+            let token = Token::new(random.random(), world.authority().root, vec![address(registrar)]);
+            let (key, this) = (token.key().id(), self.clone());
+            world.roster_disk(registrar).observe(move |roster, moment| match roster.invitation(key).map(|invited| invited.state) {
+                Some(InvitationState::Open) => this.reach(Step::SavingInvitation(moment), applicant),
+                Some(_) => this.reach(Step::SavingAdmission(moment), applicant),
+                None => {}
+            });
+            let invitation = Invitation { key, grant: grant.clone(), registrar: world.id(registrar), expires_ms };
+            world.log.event(FAULT, format!("{} invites {}", world.name(gateway), grant.name));
+            sign(world, gateway, signer, |_| Statement::Invite(invitation));
+            self.reach(Step::Signed, applicant);
+            if push(world, gateway).await.contains(&registrar) {
+                return token;
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Joins and starts the machine's daemon.
+    async fn enter(&self, token: &Token, host: HostId) -> Result<(), JoinError> {
+        let world = &self.site.world;
+        let joined = self.apply(token, host).await?;
+        world.roster_disk(host).install(&joined.saved);
+        world.set_standing(host, Standing::Member);
+        self.reach(Step::Installed, host);
+        if world.is_up(host) {
+            // The command ends, and the daemon starts.
+            world.crash(host, true, 0);
+            world.start(host);
+        }
+        self.reach_soon(Step::Starting, host);
+        // A crash at that step belongs to this join, which the end of the round waits for.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        Ok(())
+    }
+
+    /// Repeats `hayloft join` until the machine holds a final answer.
+    pub(super) async fn apply(&self, token: &Token, host: HostId) -> Result<Joined, JoinError> {
+        let world = &self.site.world;
+        loop {
+            let answer = world.run_on(host, |env| self.clone().attempt(env, token.clone(), host)).await;
+            let outcome = answer.as_ref().map(|answer| answer.as_ref().map(|_| "admitted").map_err(ToString::to_string));
+            world.log.event(FAULT, format!("{} applies: {outcome:?}", world.name(host)));
+            match answer {
+                Some(Ok(joined)) => {
+                    self.note_admission(host);
+                    self.reach(Step::Admitted, host);
+                    if world.is_up(host) {
+                        return Ok(joined);
+                    }
+                }
+                None | Some(Err(JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Failed(_)))) => {}
+                Some(Err(error)) => return Err(error),
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    fn note_admission(&self, host: HostId) {
+        let world = &self.site.world;
+        let mut state = self.state.lock();
+        if !state.admitted.contains(&host) {
+            state.admitted.push(host);
+            world.note_promise(world.knobs.members.anchor, Promise::Admitted(host));
+        }
+    }
+
+    async fn attempt(self, env: Env, token: Token, host: HostId) -> Result<Joined, JoinError> {
+        let world = &self.site.world;
+        let secure = Arc::new(PlainSecure { id: world.id(host), env: env.clone() });
+        let applicant = Applicant { env, secure, token };
+        self.reach_soon(Step::Inspecting, host);
+        let offer = applicant.inspect().await?;
+        self.reach(Step::Inspected, host);
+        // If this host has just crashed, its task is dropped here.
+        tokio::task::yield_now().await;
+        self.reach_soon(Step::Applying, host);
+        let (keys, key) = (world.machine_keys(host), world.key(host));
+        let application = Application {
+            node: keys.node.map(|_| key.clone()),
+            gateway: keys.gateway.map(|_| key),
+            capacity: offers_capacity(world, host).then_some(1 << 40),
+            probe: None,
+        };
+        applicant.join(&offer, application).await
+    }
+}
+
+/// The registrar then stages a role, which the operator's next change applies, perhaps before the node runs. That would be
+/// one more failed node in runs that must keep a healthy quorum.
+fn offers_capacity(world: &World, host: HostId) -> bool {
+    world.knobs.may_fail(host) && !world.knobs.members.without_data.contains(&host)
+}

@@ -1,0 +1,73 @@
+//! Changes of membership while clients work and faults strike, through the real code in `proto`.
+//!
+//! The simulator takes the place of the command line and the admin API: it signs entries at a gateway, and repeats every step
+//! that was interrupted, as an operator would.
+
+mod checks;
+mod convert;
+mod join;
+mod publish;
+mod remove;
+#[cfg(test)]
+mod tests;
+
+pub(super) use checks::{at_rest, check_roles};
+pub(super) use remove::start_removal;
+
+use super::clients::Site;
+use super::faults;
+use super::knobs::JoinPlan;
+use super::options::Members;
+use super::world::World;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+/// For all changes to be complete, once the faults have ended.
+const DONE_WITHIN: Duration = Duration::from_mins(5);
+
+/// Starts the changes that the seed has planned.
+pub(super) fn start(site: &Site) {
+    let world = &site.world;
+    if world.knobs.members.kind == Members::Conversion {
+        world.spawn_chore("conversion", convert::convert(site.clone()));
+    }
+    for plan in &world.knobs.members.joins {
+        world.spawn_chore("join", come_and_go(site.clone(), *plan));
+    }
+}
+
+async fn come_and_go(site: Site, plan: JoinPlan) {
+    let world = &site.world;
+    let random = &mut world.rng(&format!("join of host {}", plan.applicant));
+    pause(world, random).await;
+    if random.random_bool(0.3) {
+        join::try_expired_token(&site, random, plan.applicant).await;
+    }
+    let crashes = (0..random.random_range(0..=3)).map(|_| join::Crash::draw(random)).collect();
+    let admitted = join::join(&site, random, plan, crashes).await;
+    if let Some(host) = admitted.filter(|_| plan.leaves) {
+        pause(world, random).await;
+        start_removal(world, host);
+    }
+}
+
+/// Waits for up to a third of a round.
+async fn pause(world: &World, random: &mut StdRng) {
+    tokio::time::sleep(Duration::from_millis(random.random_range(0..=world.knobs.seconds * 333))).await;
+}
+
+/// Waits for the changes that outlast a round's faults, and ends the faults that they caused themselves.
+pub(super) async fn finish(world: &World) {
+    if world.knobs.members.kind == Members::Secret {
+        return;
+    }
+    let end = world.log.now() + DONE_WITHIN;
+    while world.has_chores() {
+        if world.log.now() >= end {
+            return world.fault("a join, removal or conversion does not end though all is healed".into());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    faults::heal(world);
+}

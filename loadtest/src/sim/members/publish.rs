@@ -1,0 +1,65 @@
+//! Changes the roster at a gateway and pushes it to the storage nodes, as the admin API does.
+
+use crate::sim::faults::draw::any;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::world::{Standing, World};
+use hayloft_proto::roster::{Roster, Statement};
+use hayloft_proto::trust::{Trust, TrustError};
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+/// Before an operator repeats a command that failed.
+pub(super) const RETRY: Duration = Duration::from_millis(500);
+
+/// Waits until a gateway runs whose roster, if it has one, fulfils `knows`.
+pub(super) async fn choose_gateway(world: &World, random: &mut StdRng, knows: impl Fn(&Roster) -> bool) -> HostId {
+    loop {
+        let mut gateways = world.hosts_that_are(Standing::Member);
+        gateways.retain(|host| {
+            let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
+            running.is_some_and(|gateway| gateway.cluster().pool().trust().roster().is_none_or(|roster| knows(&roster)))
+        });
+        if let Some(gateway) = any(random, &gateways) {
+            return gateway;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Who signs a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Signer {
+    Root,
+    Gateway,
+}
+
+/// Adds a statement to the roster of a running gateway, in memory.
+pub(super) fn sign(world: &World, gateway: HostId, signer: Signer, statement: impl FnOnce(&Roster) -> Statement) {
+    let add = |trust: &Trust| -> Result<_, TrustError> {
+        let roster = trust.roster().unwrap_or_else(|| Roster::new(world.authority()).into());
+        match signer {
+            Signer::Root => trust.learn(&roster.signed(&statement(&roster), &world.root_key())?.encode()),
+            Signer::Gateway => trust.sign(&statement(&roster)),
+        }
+    };
+    if let Some(Err(error)) = world.membership(gateway).map(|running| add(running.cluster().pool().trust())) {
+        world.fault(format!("{} rejects a statement by {signer:?}: {error}", world.name(gateway)));
+    }
+}
+
+/// Saves a gateway's roster and pushes it. Returns the hosts that have acknowledged it as saved.
+///
+/// It must directly follow [`sign`], so that the gateway cannot restart in between.
+pub(super) async fn push(world: &World, gateway: HostId) -> Vec<HostId> {
+    let Some(membership) = world.membership(gateway) else { return Vec::new() };
+    let pushed = world.run_on(gateway, |_| async move {
+        membership.cluster().pool().trust().save().await.ok()?;
+        Some(membership.sync_roster_everywhere().await)
+    });
+    let Some(answers) = pushed.await.flatten() else { return Vec::new() };
+    let has_saved = |host: &HostId| answers.iter().any(|(id, answer)| *id == world.id(*host) && answer.is_ok());
+    let saved: Vec<HostId> = world.storage_hosts().filter(has_saved).chain([gateway]).collect();
+    world.log.event(FAULT, format!("the roster of {} is saved by the hosts {saved:?}", world.name(gateway)));
+    saved
+}

@@ -1,0 +1,92 @@
+//! The removal of a machine that keeps running and calling.
+//!
+//! Checked here: once a member has acknowledged the removal, no call between the two succeeds, in either direction and after any
+//! restart.
+
+use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use crate::sim::faults::crash::crash;
+use crate::sim::faults::draw::any;
+use crate::sim::faults::slow::pause_host;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::world::{Promise, Standing, World};
+use hayloft_proto::body::Body;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::message::Message;
+use hayloft_proto::message::membership::SyncRoster;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+const CALL_DEADLINE: Duration = Duration::from_secs(5);
+/// Between two rounds of calls to and from a removed machine.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Removes a machine in the background. Another member may sleep through it, and some restart afterwards.
+pub(in crate::sim) fn start_removal(world: &World, host: HostId) {
+    world.set_standing(host, Standing::Removed);
+    let world = world.clone();
+    world.clone().spawn_chore("removal", async move {
+        let random = &mut world.rng(&format!("removal of host {host}"));
+        match (any(random, &world.victims(true, true)), random.random_range(0..3)) {
+            (Some(sleeper), 0) => crash(&world, random, sleeper),
+            (Some(sleeper), 1) => pause_host(&world, random, sleeper),
+            _ => {}
+        }
+        let saved = remove(&world, random, host).await;
+        for restarted in saved.into_iter().chain([host]) {
+            if world.knobs.may_fail(restarted) && random.random_bool(0.3) {
+                crash(&world, random, restarted);
+            }
+        }
+    });
+}
+
+/// Repeats the removal until a gateway and a node have saved it, and returns all that have. They are watched from then on.
+pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> Vec<HostId> {
+    world.set_standing(host, Standing::Removed);
+    world.tester.spawn("watch a removed machine", watch(world.clone(), host));
+    let id = world.id(host);
+    let signer = if world.grant(host).gateway || random.random_bool(0.3) { Signer::Root } else { Signer::Gateway };
+    loop {
+        let gateway = choose_gateway(world, random, |roster| roster.member(id).is_some() || roster.is_removed(id)).await;
+        world.log.event(FAULT, format!("{} removes {}", world.name(gateway), world.name(host)));
+        sign(world, gateway, signer, |roster| roster.removal(vec![id]));
+        let saved = push(world, gateway).await;
+        for member in &saved {
+            world.note_promise(*member, Promise::Removed(host));
+        }
+        if saved.len() > 1 {
+            return saved;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn watch(world: World, removed: HostId) {
+    while world.standing(removed) == Standing::Removed {
+        let mut informed = world.hosts_that_are(Standing::Member);
+        informed.retain(|host| world.promises(*host).contains(&Promise::Removed(removed)));
+        if let Some(call) = successful_calls(&world, removed, &informed).await.first() {
+            return world.fault(format!("{call} after the removal of {} was acknowledged", world.name(removed)));
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+}
+
+/// Makes calls between a removed machine and each of `members`, in both directions, and describes those that succeed.
+pub(super) async fn successful_calls(world: &World, removed: HostId, members: &[HostId]) -> Vec<String> {
+    let pairs = members.iter().flat_map(|member| [(removed, *member), (*member, removed)]);
+    let calls = pairs.filter(|(_, to)| world.storage_hosts().contains(to)).map(|(from, to)| async move {
+        // Every member may send this, and it changes nothing.
+        call(world, from, to, SyncRoster { roster: None }).await?.ok()?;
+        Some(format!("a call from {} to {} succeeded", world.name(from), world.name(to)))
+    });
+    futures::future::join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Sends a message with a daemon's own pool. `None` if that daemon does not run.
+pub(super) async fn call<M: Message>(world: &World, from: HostId, to: HostId, message: M) -> Option<Result<(), RpcError>> {
+    let (cluster, to) = (world.membership(from)?.cluster().clone(), world.id(to));
+    world.run_on(from, |_| async move { cluster.call(to, &message, Body::empty(), CALL_DEADLINE).await.map(drop) }).await
+}

@@ -1,0 +1,171 @@
+//! Staged joins and removals on a cluster without other faults.
+
+use super::checks::{check_roles, contacts, rosters_agree};
+use super::join::{self, Crash, Join, PARTIES, Party, STEPS};
+use super::remove::remove;
+use crate::sim::clients::Site;
+use crate::sim::faults;
+use crate::sim::knobs::{JoinPlan, Knobs, Rival};
+use crate::sim::net::HostId;
+use crate::sim::options::Members;
+use crate::sim::quiet::{on_a_changed_cluster, put};
+use crate::sim::world::{World, WriteFault};
+use hayloft_proto::join::{JoinError, JoinRefusal};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const NOW: Duration = Duration::ZERO;
+/// For every member to reconnect and to gossip.
+const SETTLE: Duration = Duration::from_secs(30);
+/// For a removed machine to be cut off from a member that is connected to the cluster.
+const CUT_OFF: Duration = Duration::from_secs(3);
+const REGISTRAR: HostId = 0;
+/// The first two hosts after the three nodes.
+const APPLICANT: HostId = 3;
+const RIVAL: HostId = 4;
+
+/// Three nodes with a roster, two gateways, and two machines that have not joined.
+fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
+    let change = |knobs: &mut Knobs| {
+        (knobs.members.kind, knobs.members.anchor, knobs.victims) = (Members::Joining, REGISTRAR, None);
+        let (applicant, rival) = (knobs.add_node(1, 0), knobs.add_node(2, 0));
+        knobs.members.joins = vec![JoinPlan { applicant, rival: Some((rival, Rival::Later)), leaves: false }];
+    };
+    on_a_changed_cluster((None, &[NOW, NOW], true), change, test);
+}
+
+/// Three nodes and two gateways with a roster; `change` may add more.
+fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
+    let change = |knobs: &mut Knobs| {
+        (knobs.members.kind, knobs.victims) = (Members::Roster, None);
+        change(knobs);
+    };
+    on_a_changed_cluster((None, &[NOW, NOW], true), change, test);
+}
+
+fn restart(world: &World, host: HostId) {
+    world.crash(host, true, 0);
+    world.start(host);
+}
+
+fn crashes_at_each_step(party: Party) {
+    for step in STEPS {
+        with_applicants(|site| async move {
+            let (world, plan) = (&site.world, site.world.knobs.members.joins[0]);
+            let random = &mut world.rng(&format!("{party:?} {step:?}"));
+            let admitted = join::join(&site, random, plan, vec![Crash(party, step)]).await;
+            assert_eq!(admitted, Some(APPLICANT), "{step:?}");
+            assert!(site.counts.lock().contains_key(&format!("join: crash of the {party:?} at {step:?}")), "{step:?}");
+            faults::heal(world);
+            sleep(SETTLE).await;
+            assert_eq!(rosters_agree(world), Ok(()), "{step:?}");
+            let gateway = world.front(0).unwrap().membership;
+            assert!(gateway.cluster().pool().peer_stats(world.id(APPLICANT)).connected, "{step:?}");
+            let staged: Vec<_> = gateway.staged().roles().map(|(node, _)| node).collect();
+            assert_eq!(staged, [world.id(APPLICANT)], "{step:?}");
+        });
+    }
+}
+
+#[test]
+fn a_join_survives_a_crash_of_each_party_at_each_step() {
+    PARTIES.into_iter().for_each(crashes_at_each_step);
+}
+
+#[test]
+fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
+    for fault in [WriteFault::FailsBefore, WriteFault::FailsAfter, WriteFault::Slow(Duration::from_secs(25))] {
+        with_applicants(|site| async move {
+            let world = &site.world;
+            let (random, disk) = (&mut world.rng("test"), world.roster_disk(REGISTRAR));
+            let join = Join::new(&site, random, Vec::new());
+            let token = join.invite(random, APPLICANT, u64::MAX).await;
+            disk.set_fault(Some(fault));
+            let mend = async {
+                sleep(SETTLE).await;
+                disk.set_fault(None);
+                restart(world, REGISTRAR);
+            };
+            let (one, other, ()) = tokio::join!(biased; join.apply(&token, APPLICANT), join.apply(&token, RIVAL), mend);
+            let refusals: Vec<JoinError> = [one.err(), other.err()].into_iter().flatten().collect();
+            assert!(matches!(refusals[..], [JoinError::Refused(JoinRefusal::Used)]), "{fault:?}: {refusals:?}");
+        });
+    }
+}
+
+#[test]
+fn a_token_expires_but_the_machine_that_used_it_can_repeat_its_join() {
+    with_applicants(|site| async move {
+        let world = &site.world;
+        let random = &mut world.rng("test");
+        let (join, expires_ms) = (Join::new(&site, random, Vec::new()), world.tester.wall_millis() + 60_000);
+        let used = join.invite(random, APPLICANT, expires_ms).await;
+        let unused = join.invite(random, RIVAL, expires_ms).await;
+        join.apply(&used, APPLICANT).await.unwrap();
+        sleep(Duration::from_mins(1)).await;
+        join.apply(&used, APPLICANT).await.unwrap();
+        let late = join.apply(&unused, RIVAL).await;
+        assert!(matches!(late, Err(JoinError::Refused(JoinRefusal::Expired))), "{late:?}");
+    });
+}
+
+#[test]
+fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
+    with_roster(|_| {}, |site| async move {
+        let (world, gateway) = (&site.world, 4);
+        put(&site, 1, "before", 100, None, NOW).await.unwrap();
+        remove(world, &mut world.rng("test"), gateway).await;
+        sleep(CUT_OFF).await;
+        assert_eq!(contacts(world, gateway).await, Vec::<String>::new());
+        assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
+        world.hosts().for_each(|host| restart(world, host));
+        sleep(SETTLE).await;
+        assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
+        put(&site, 0, "after", 100, None, NOW).await.unwrap();
+    });
+}
+
+#[test]
+fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() {
+    with_roster(|_| {}, |site| async move {
+        let (world, sleeper, removed) = (&site.world, 1, 2);
+        world.crash(sleeper, false, 0);
+        assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&sleeper));
+        sleep(SETTLE).await;
+        world.start(sleeper);
+        sleep(2 * CUT_OFF).await;
+        assert_eq!(contacts(world, removed).await, Vec::<String>::new());
+        assert_eq!(rosters_agree(world), Ok(()));
+    });
+}
+
+#[test]
+fn connections_leave_a_bridge_that_was_removed() {
+    let two_bridges = |knobs: &mut Knobs| {
+        knobs.add_bridge(1, 0);
+        knobs.add_bridge(2, 0);
+        knobs.nat.closed = vec![0, 1, 2];
+    };
+    with_roster(two_bridges, |site| async move {
+        let world = &site.world;
+        let bridge = world.bridges_of(5)[0];
+        remove(world, &mut world.rng("test"), bridge).await;
+        sleep(3 * CUT_OFF).await;
+        assert_eq!(contacts(world, bridge).await, Vec::<String>::new());
+        put(&site, 0, "key", 100, None, NOW).await.unwrap();
+    });
+}
+
+#[test]
+fn nodes_and_bridges_are_refused_what_their_roles_do_not_allow() {
+    let more = |knobs: &mut Knobs| {
+        knobs.add_bridge(1, 0);
+        knobs.add_node(2, 0);
+    };
+    with_roster(more, |site| async move {
+        check_roles(&site).await;
+        assert_eq!(site.counts.lock()["roles: refused"], 3 * 3 + 2 * 5);
+        // The node without a role gets `NotReady` for its three requests about data.
+        assert_eq!(site.world.forbidden(), 3 * 3 + 2 * 5 - 3);
+    });
+}

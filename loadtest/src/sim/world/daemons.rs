@@ -1,0 +1,254 @@
+//! Starts and crashes the simulated hosts and their daemons.
+
+use super::{Front, Standing, World, address};
+use crate::sim::knobs::rng;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::options::Bug;
+use crate::sim::seams::{SimEntropy, SimTasks};
+use crate::sim::secure::PlainSecure;
+use anyhow::Context as _;
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::config::Peer;
+use hayloft_common::env::Env;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
+use hayloft_gateway::domain::Gateway;
+use hayloft_gateway::layout::LayoutManager;
+use hayloft_gateway::store::cluster::ClusterStore;
+use hayloft_proto::body::Body;
+use hayloft_proto::client::Pool;
+use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::error::RpcError;
+use hayloft_proto::hello::{Member, Role};
+use hayloft_proto::k2v::K2v;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::server::{Handler, Incoming};
+use hayloft_storage::blocks::{BlockConfig, DiskConfig};
+use hayloft_storage::daemon::{self, Parts};
+use hayloft_storage::meta::Engine;
+use hayloft_storage::{commit, disk};
+use rand::Rng as _;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Before a daemon that could not start is started again.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// Polls that may wait at a gateway.
+const MAX_POLLS: usize = 100;
+/// For the work of [`World::run_on`].
+const WORK_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Takes the place of a crashed node's handler, so that the node can be freed.
+struct Gone;
+
+#[async_trait]
+impl Handler for Gone {
+    async fn handle(&self, _call: Incoming) -> Result<(Bytes, Body), RpcError> {
+        Err(RpcError::Unreachable { sent: false, reason: "this node has crashed".into() })
+    }
+}
+
+impl World {
+    fn new_env(&self, host: HostId) -> Env {
+        let mut state = self.state.lock();
+        let host_state = &mut state.hosts[host];
+        host_state.starts += 1;
+        let mut random = rng(self.seed, &format!("host {host} start {}", host_state.starts));
+        host_state.tasks = SimTasks::new(random.next_u64());
+let env = Env {
+            clock: host_state.clock.clone(),
+            entropy: Arc::new(SimEntropy::new(random.next_u64())),
+            tasks: Arc::new(host_state.tasks.clone()),
+            net: Arc::new(self.network.host(host)),
+};
+host_state.env = Some(env.clone());
+env
+    }
+
+    /// Starts a host that is down.
+    pub(in crate::sim) fn start(&self, host: HostId) {
+        if self.is_up(host) || self.standing(host) == Standing::Gone {
+            return;
+        }
+        self.network.revive(host);
+        let env = self.new_env(host);
+        self.log.event(FAULT, format!("{} starts", self.name(host)));
+let started = match self.standing(host) {
+Standing::Applicant => Ok(()),
+_ if self.storage_hosts().contains(&host) => self.start_storage(host, env),
+_ => self.start_gateway(host, env),
+};
+if let Err(error) = started {
+self.fault(format!("{} cannot start: {error:#}", self.name(host)));
+}
+    }
+
+    fn secure(&self, host: HostId, env: &Env) -> Arc<PlainSecure> {
+        Arc::new(PlainSecure { id: self.id(host), env: env.clone() })
+    }
+
+/// The configured peers. A machine that has joined is given only its registrar.
+fn peers(&self, of: HostId) -> Vec<Peer> {
+let members = &self.knobs.members;
+let is_configured = |host: HostId| if members.joins_later(of) { host == members.anchor } else { !members.joins_later(host) };
+let others = self.storage_hosts().filter(|host| *host != of && is_configured(*host));
+        others.map(|host| Peer { id: None, addr: address(host) }).collect()
+    }
+
+    fn start_storage(&self, host: HostId, env: Env) -> anyhow::Result<()> {
+        let fsync = self.bug != Some(Bug::NoFsync);
+        let planted = self.bug.map(Bug::planted).unwrap_or_default();
+        let (engine, disks, room, running) = {
+            let mut state = self.state.lock();
+            let storage = &mut state.storage[host];
+            storage.restart = false;
+            let engine: Arc<dyn Engine> =
+                Arc::new(storage.metadata.open().context("the metadata engine does not open")?);
+            let disk = |disk: &disk::MemoryDisk| DiskConfig::disk(Arc::new(disk.clone()));
+            let room = storage.metadata_room.clone();
+            (engine, storage.disks.iter().map(disk).collect(), room, storage.running.clone())
+        };
+        let parts = Parts {
+            secure: self.secure(host, &env),
+            env: env.clone(),
+            trust: self.load_trust(host, &env)?,
+            engine,
+            disks,
+            metadata_disk: Some(Arc::new(room)),
+            blocks: BlockConfig { data_fsync: fsync, ..self.knobs.blocks.clone() },
+            commit: commit::Config { fsync, ..self.knobs.commit.clone() },
+            rpc: self.knobs.rpc.clone(),
+            rpc_bind_addr: address(host),
+            rpc_public_addr: None,
+            rpc_local_socket: false,
+            bootstrap: self.peers(host),
+            hostname: self.name(host),
+            settings: self.knobs.workers.clone(),
+            snapshots: None,
+            planted,
+        };
+        let this = self.clone();
+        env.spawn("start", async move {
+            match daemon::start(parts).await {
+                Ok(node) => *running.lock() = Some(node),
+                Err(error) => this.start_failed(host, &error),
+            }
+        });
+        Ok(())
+    }
+
+    /// A daemon that can't start ends, and is started again until it can.
+    fn start_failed(&self, host: HostId, error: &anyhow::Error) {
+        let text = format!("{} did not start: {error:#}", self.name(host));
+        let (full, start) = {
+            let state = self.state.lock();
+            (state.storage[host].metadata.is_full(), state.hosts[host].starts)
+        };
+        if !full {
+            return self.fault(text);
+        }
+        self.log.event(FAULT, text);
+        let this = self.clone();
+        self.tester.spawn("supervisor", async move {
+            tokio::time::sleep(RESTART_PAUSE).await;
+            if this.is_up(host) && this.state.lock().hosts[host].starts == start {
+                this.crash(host, true, start);
+                this.start(host);
+            }
+        });
+    }
+
+    fn start_gateway(&self, host: HostId, env: Env) -> anyhow::Result<()> {
+        let secure = self.secure(host, &env);
+        let member = Member::with_trust(self.load_trust(host, &env)?, Role::Gateway);
+        let pool = Arc::new(Pool::new(env.clone(), secure, member, self.knobs.rpc.clone()));
+        let mode = match self.bug {
+            Some(Bug::Dangerous) => ConsistencyMode::Dangerous,
+            _ => ConsistencyMode::Consistent,
+        };
+        let parameters = Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum };
+        let empty = ActiveLayout::empty(parameters, self.knobs.partition_bits);
+        let zone = Some(format!("z{}", self.zone(host)));
+        let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
+        let membership = Membership::new(cluster.clone(), None, self.peers(host), StagedChanges::default());
+        membership.start();
+        cluster.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
+        let k2v = K2v::new(cluster.clone(), MAX_POLLS);
+        let store = Arc::new(ClusterStore::new(cluster, self.knobs.domain.block_relay));
+        let front = Front {
+            gateway: Gateway::new(env.clone(), store, self.knobs.domain.clone()),
+            k2v,
+            layout: Arc::new(LayoutManager::new(env.clone(), membership.clone())),
+            membership,
+            env,
+        };
+        let number = host - self.knobs.storage.len();
+        self.state.lock().gateways[number] = Some(front);
+Ok(())
+    }
+
+    /// Stops a host as a power cut does (of the machine, if the others are not told; else they get resets). What its
+    /// disks had not synced survives as `seed` decides.
+    pub(in crate::sim) fn crash(&self, host: HostId, told: bool, seed: u64) {
+        if !self.is_up(host) {
+            return;
+        }
+        self.network.crash(host, told);
+        let (running, front) = {
+            let mut state = self.state.lock();
+            state.hosts[host].env = None;
+            state.hosts[host].tasks.crash();
+            if let Some(storage) = state.storage.get(host) {
+                storage.metadata.crash(seed);
+                for (n, disk) in (0..).zip(&storage.disks) {
+                    disk.crash(seed.wrapping_add(n));
+                }
+                (storage.running.lock().take(), None)
+            } else {
+                let number = host - self.knobs.storage.len();
+                (None, state.gateways[number].take())
+            }
+        };
+        if let Some(running) = running {
+self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
+            running.node.control.cluster.pool().set_local(Arc::new(Gone));
+        }
+        drop(front);
+    }
+
+    /// Crashes everything for good.
+    pub(in crate::sim) fn end(&self) {
+        for host in self.hosts() {
+            self.crash(host, false, 0);
+self.roster_disk(host).forget_observers();
+        }
+    }
+
+
+    /// Runs `work` as a task of a host. `None` if the host is down, crashes meanwhile, or takes too long.
+    pub(in crate::sim) async fn run_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &self,
+        host: HostId,
+        work: impl FnOnce(Env) -> F,
+    ) -> Option<T> {
+        let env = self.state.lock().hosts[host].env.clone()?;
+        let (done, result) = tokio::sync::oneshot::channel();
+        let work = work(env.clone());
+        let task = env.spawn("command", async move {
+            // A caller that gave up needs no answer.
+            let _ = done.send(work.await);
+        });
+        let result = tokio::time::timeout(WORK_TIMEOUT, result).await;
+        task.abort();
+        result.ok()?.ok()
+    }
+
+    /// Requests that storage nodes have refused because of their sender's role, since the run began.
+    pub(in crate::sim) fn forbidden(&self) -> u64 {
+        let running = self.storage_hosts().filter_map(|host| self.node(host));
+        let running: u64 = running.map(|node| node.forbidden.load(Ordering::Relaxed)).sum();
+        running + self.state.lock().forbidden
+    }
+}

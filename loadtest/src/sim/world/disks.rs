@@ -1,0 +1,120 @@
+//! The data and metadata disks of the simulated storage nodes.
+
+use super::World;
+use crate::sim::knobs::Knobs;
+use crate::sim::net::HostId;
+use hayloft_storage::daemon::Running;
+use hayloft_storage::{disk, meta};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// A storage node's disks, and what runs on them.
+pub(super) struct Storage {
+    pub(super) metadata: meta::memory::MemoryDisk,
+    /// Only says how much room there is for metadata.
+    pub(super) metadata_room: disk::MemoryDisk,
+    pub(super) disks: Vec<disk::MemoryDisk>,
+    /// Disks so far: each has a path of its own.
+    disks_made: usize,
+    /// Something failed that only a restart mends.
+    pub(super) restart: bool,
+    /// Bits have rotted on its disks.
+    rotten: bool,
+    pub(super) running: Arc<Mutex<Option<Running>>>,
+}
+
+impl Storage {
+    pub(super) fn new(host: HostId, knobs: &Knobs) -> Self {
+        Self {
+            metadata: meta::memory::MemoryDisk::new(),
+            metadata_room: disk::MemoryDisk::new("metadata"),
+            disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
+            disks_made: knobs.disks,
+            restart: false,
+            rotten: false,
+            running: Arc::default(),
+        }
+    }
+}
+
+/// An empty disk; every other one is slow to sync, as hard disks are, unless the room made there would take all memory.
+fn new_disk(number: usize, host: HostId, knobs: &Knobs) -> disk::MemoryDisk {
+    let disk = disk::MemoryDisk::new(format!("disk{number}"));
+    disk.set_preallocation((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
+    disk
+}
+
+impl World {
+    /// A data disk of a storage node.
+    pub(in crate::sim) fn disk(&self, host: HostId, disk: usize) -> disk::MemoryDisk {
+        self.state.lock().storage[host].disks[disk].clone()
+    }
+
+    /// What is below a storage node's metadata engine.
+    pub(in crate::sim) fn metadata(&self, host: HostId) -> meta::memory::MemoryDisk {
+        self.state.lock().storage[host].metadata.clone()
+    }
+
+    /// Puts an empty disk in the place of one; the node must be down.
+    pub(in crate::sim) fn new_disk(&self, host: HostId, disk: usize) {
+        let mut state = self.state.lock();
+        let storage = &mut state.storage[host];
+        storage.disks[disk] = new_disk(storage.disks_made, host, &self.knobs);
+        storage.disks_made += 1;
+    }
+
+    /// Leaves no room for metadata: so that the node sees it coming, or not.
+    pub(in crate::sim) fn fill_metadata(&self, host: HostId, seen: bool) {
+        let state = self.state.lock();
+        if seen {
+            state.storage[host].metadata_room.set_capacity(1 << 20);
+        } else {
+            state.storage[host].metadata.set_full(true);
+        }
+    }
+
+    /// All disks of a host have room.
+    pub(in crate::sim) fn make_room(&self, host: HostId) {
+        let state = self.state.lock();
+        let Some(storage) = state.storage.get(host) else { return };
+        storage.disks.iter().chain([&storage.metadata_room]).for_each(|disk| disk.set_capacity(1 << 40));
+        storage.metadata.set_full(false);
+    }
+
+    /// Something of a node has failed that only a restart mends.
+    pub(in crate::sim) fn note_restart(&self, host: HostId) {
+        self.state.lock().storage[host].restart = true;
+    }
+
+    /// Bits of a node's disks have rotted.
+    pub(in crate::sim) fn note_rot(&self, host: HostId) {
+        self.state.lock().storage[host].rotten = true;
+    }
+
+    /// Whether a node may have bad copies that nothing has found yet: only a scrub looks at what nobody reads.
+    pub(in crate::sim) fn may_be_rotten(&self, host: HostId) -> bool {
+        self.state.lock().storage[host].rotten && !self.knobs.scrubs_in_time()
+    }
+
+    /// Whether a node has to be started again before all of it works.
+    pub(in crate::sim) fn needs_restart(&self, host: HostId) -> bool {
+        let state = self.state.lock();
+        let storage = &state.storage[host];
+        let running = storage.running.lock();
+        let broken = |running: &Running| {
+            running.node.rows.engine.is_poisoned()
+                || running.node.blocks.store.disks().iter().any(|disk| !disk.writable)
+        };
+        storage.restart || running.as_ref().is_some_and(broken)
+    }
+
+    /// A host's disks fail no further syncs, and its metadata is read as it is.
+    pub(in crate::sim) fn mend_disks(&self, host: HostId) {
+        let state = self.state.lock();
+state.hosts[host].roster.set_fault(None);
+        let Some(storage) = state.storage.get(host) else { return };
+        storage.disks.iter().for_each(|disk| disk.fail_syncs(0));
+        storage.metadata.tear_snapshots(false);
+    }
+
+}

@@ -1,0 +1,338 @@
+//! The simulated cluster: real gateways (domain layer) and real storage nodes on simulated seams.
+//!
+//! Storage hosts come first, then gateways, then the tester. A host's disks outlive its crashes; everything else of it
+//! is dropped: tasks, streams, memory. Nothing here decides what goes wrong; see `faults`.
+
+mod daemons;
+mod disks;
+mod roster_store;
+mod trust;
+
+pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
+pub(super) use trust::Promise;
+
+use super::knobs::{Knobs, ZONES, rng};
+use super::log::{FAULT, Log};
+use super::net::{HostId, SimNetwork};
+use super::options::{Bug, Options};
+use super::seams::{SimClock, SimEntropy, SimTasks};
+use anyhow::Context as _;
+use disks::Storage;
+use hayloft_common::env::{Clock as _, Env};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Role as LayoutRole, StagedChanges};
+use hayloft_gateway::domain::Gateway;
+use hayloft_gateway::layout::LayoutManager;
+use hayloft_proto::k2v::K2v;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::roster::SigningKey;
+use hayloft_storage::node::Node;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng as _, RngExt as _};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const PORT: u16 = 3901;
+
+/// A host's relation to the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It has not joined yet, and runs no daemon.
+    Applicant,
+    Member,
+    /// The operator is removing it from the roster, or has done so. Its daemon keeps running.
+    Removed,
+    /// It will never start again.
+    Gone,
+}
+
+/// What all hosts have.
+struct Host {
+    name: String,
+    zone: usize,
+    key: SigningKey,
+    roster: RosterDisk,
+    /// What it has acknowledged, and must therefore know after every restart.
+    promises: Vec<Promise>,
+    clock: Arc<SimClock>,
+    tasks: SimTasks,
+    /// Starts so far.
+    starts: u64,
+    /// `None` while it is down.
+    env: Option<Env>,
+    standing: Standing,
+}
+
+/// A gateway that is up.
+#[derive(Clone)]
+pub(super) struct Front {
+    pub(super) env: Env,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) k2v: Arc<K2v>,
+    pub(super) layout: Arc<LayoutManager>,
+    pub(super) membership: Arc<Membership>,
+}
+
+struct State {
+    hosts: Vec<Host>,
+    storage: Vec<Storage>,
+    gateways: Vec<Option<Front>>,
+    round: u32,
+    /// Requests that nodes had refused for their sender's role when they crashed.
+    forbidden: u64,
+    /// Tasks of [`World::spawn_chore`] that have not ended.
+    chores: usize,
+    /// What must never happen and did, outside of any key's history.
+    faults: Vec<String>,
+}
+
+/// The cluster; cheap to clone.
+#[derive(Clone)]
+pub(super) struct World {
+    pub(super) log: Log,
+    pub(super) network: SimNetwork,
+    pub(super) knobs: Arc<Knobs>,
+    /// Seams of the tester, who never crashes.
+    pub(super) tester: Env,
+    seed: u64,
+    pub(super) bug: Option<Bug>,
+    state: Arc<Mutex<State>>,
+}
+
+/// A node's role in the layout.
+pub(super) fn role(zone: usize, capacity: u64) -> LayoutRole {
+    LayoutRole { zone: format!("z{zone}"), capacity, tags: Vec::new() }
+}
+
+/// The number of the zone with this label.
+pub(super) fn zone_of(label: &str) -> usize {
+    label.get(1..).and_then(|number| number.parse().ok()).unwrap_or_default()
+}
+
+pub(super) fn address(host: HostId) -> String {
+    format!("host{host}:{PORT}")
+}
+
+impl World {
+    /// All hosts, down. Must be called on a runtime with paused time.
+    pub(super) fn new(options: &Options, knobs: Knobs, log: Log) -> Self {
+        let start = Instant::now();
+        let seed = options.seed;
+        let network = SimNetwork::new(rng(seed, "network").next_u64());
+        let all = knobs.storage.iter().map(|host| (host, "s")).chain(knobs.gateways.iter().map(|h| (h, "g")));
+        let hosts: Vec<Host> = all
+            .enumerate()
+            .map(|(index, (host, kind))| Host {
+                name: format!("{kind}{index}"),
+                zone: host.zone,
+                key: SigningKey::from_seed(&rng(seed, &format!("key of host {index}")).random()),
+roster: RosterDisk::default(),
+promises: Vec::new(),
+                clock: Arc::new(SimClock::new(start, host.clock_offset)),
+                tasks: SimTasks::new(0),
+                starts: 0,
+                env: None,
+standing: if knobs.members.joins_later(index) { Standing::Applicant } else { Standing::Member },
+            })
+            .collect();
+        for (a, one) in hosts.iter().enumerate() {
+            for (b, other) in hosts.iter().enumerate() {
+                let (base, jitter) = knobs.latency[one.zone][other.zone];
+                network.set_latency(a, b, base, jitter);
+if one.zone != other.zone && knobs.is_closed(b) {
+network.close((a, b), knobs.nat.inbound);
+}
+            }
+        }
+let storage = (0..knobs.storage.len()).map(|host| Storage::new(host, &knobs)).collect();
+        let tester = Env {
+            clock: Arc::new(SimClock::new(start, 0)),
+            entropy: Arc::new(SimEntropy::new(rng(seed, "tester").next_u64())),
+            tasks: Arc::new(SimTasks::new(seed)),
+            net: Arc::new(network.host(hosts.len())),
+        };
+        let gateways = vec![None; knobs.gateways.len()];
+        let state = State { hosts, storage, gateways, round: 0, forbidden: 0, chores: 0, faults: Vec::new() };
+        let (bug, state) = (options.bug, Arc::new(Mutex::new(state)));
+let world = Self { log, network, knobs: Arc::new(knobs), tester, seed, bug, state };
+world.found_cluster();
+world
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Randomness for one purpose, another in each round.
+    pub(super) fn rng(&self, purpose: &str) -> StdRng {
+        match self.state.lock().round {
+            0 => rng(self.seed, purpose),
+            round => rng(self.seed, &format!("{purpose}, round {round}")),
+        }
+    }
+
+    /// The next round of clients and faults begins.
+    pub(super) fn next_round(&self) {
+        self.state.lock().round += 1;
+    }
+
+    /// Numbers of the storage hosts.
+    pub(super) fn storage_hosts(&self) -> std::ops::Range<HostId> {
+        0..self.knobs.storage.len()
+    }
+
+    /// Numbers of all hosts but the tester.
+    pub(super) fn hosts(&self) -> std::ops::Range<HostId> {
+        0..self.knobs.storage.len() + self.knobs.gateways.len()
+    }
+
+    pub(super) fn name(&self, host: HostId) -> String {
+        self.state.lock().hosts[host].name.clone()
+    }
+
+    pub(super) fn zone(&self, host: HostId) -> usize {
+        self.state.lock().hosts[host].zone
+    }
+
+    pub(super) fn id(&self, host: HostId) -> NodeId {
+        self.state.lock().hosts[host].key.id()
+    }
+
+    pub(super) fn is_up(&self, host: HostId) -> bool {
+        self.state.lock().hosts[host].env.is_some()
+    }
+
+    pub(super) fn standing(&self, host: HostId) -> Standing {
+        self.state.lock().hosts[host].standing
+    }
+
+    pub(super) fn set_standing(&self, host: HostId, standing: Standing) {
+        self.state.lock().hosts[host].standing = standing;
+    }
+
+    /// Whether the cluster has to do without a host for good.
+    pub(super) fn is_gone(&self, host: HostId) -> bool {
+        matches!(self.standing(host), Standing::Removed | Standing::Gone)
+    }
+
+    /// The hosts that have this standing.
+    pub(super) fn hosts_that_are(&self, standing: Standing) -> Vec<HostId> {
+        self.hosts().filter(|host| self.standing(*host) == standing).collect()
+    }
+
+    /// The gossip, pool and trust of a host's daemon, if it runs.
+    pub(super) fn membership(&self, host: HostId) -> Option<Arc<Membership>> {
+        match host.checked_sub(self.knobs.storage.len()) {
+            Some(gateway) => self.front(gateway).map(|front| front.membership),
+            None => self.node(host).map(|node| node.control.membership.clone()),
+        }
+    }
+
+    /// The third nodes through which a host is connected to storage nodes.
+    pub(super) fn bridges_of(&self, host: HostId) -> Vec<HostId> {
+        let Some(membership) = self.membership(host) else { return Vec::new() };
+        let pool = membership.cluster().pool();
+        let ids: Vec<NodeId> = pool.peers().into_iter().filter_map(|peer| pool.bridge_to(peer)).collect();
+        self.storage_hosts().filter(|bridge| *bridge != host && ids.contains(&self.id(*bridge))).collect()
+    }
+
+    /// Starts a task of the tester that the end of a round waits for.
+    pub(super) fn spawn_chore(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.state.lock().chores += 1;
+        let this = self.clone();
+        self.tester.spawn(name, async move {
+            work.await;
+            this.state.lock().chores -= 1;
+        });
+    }
+
+    pub(super) fn has_chores(&self) -> bool {
+        self.state.lock().chores > 0
+    }
+
+    /// The gateway by its number among gateways, if it is up.
+    pub(super) fn front(&self, gateway: usize) -> Option<Front> {
+        self.state.lock().gateways[gateway].clone()
+    }
+
+    /// A storage node, if it runs.
+    pub(super) fn node(&self, host: HostId) -> Option<Arc<Node>> {
+        let running = self.state.lock().storage.get(host)?.running.clone();
+        running.lock().as_ref().map(|running| running.node.clone())
+    }
+
+    /// Notes that something went wrong that concerns no single key.
+    pub(super) fn fault(&self, what: String) {
+        self.log.event(FAULT, &what);
+        self.state.lock().faults.push(what);
+    }
+
+    /// What was noted.
+    pub(super) fn faults(&self) -> Vec<String> {
+        self.state.lock().faults.clone()
+    }
+
+    /// Makes a host's wall clock wrong by this many microseconds.
+    pub(super) fn set_clock(&self, host: HostId, offset: i64) {
+        self.state.lock().hosts[host].clock.set_offset(offset);
+    }
+
+    /// The wall clock that is farthest behind among the storage nodes', in microseconds.
+    pub(super) fn earliest_clock(&self) -> u64 {
+        let state = self.state.lock();
+        let storage = state.hosts.iter().take(self.knobs.storage.len());
+        storage.map(|host| host.clock.wall_micros()).min().unwrap_or_default()
+    }
+
+    /// Makes a share of a host's blocking work slow.
+    pub(super) fn set_slowness(&self, host: HostId, times: u32, share: f64) {
+        self.state.lock().hosts[host].tasks.set_slowness(times, share);
+    }
+
+    /// Lets a host stand still, or go on.
+    pub(super) fn pause(&self, host: HostId, paused: bool) {
+        let tasks = self.state.lock().hosts[host].tasks.clone();
+        tasks.pause(paused);
+    }
+
+    /// Hosts that faults may strike.
+    pub(super) fn victims(&self, storage: bool, gateways: bool) -> Vec<HostId> {
+        let first = self.knobs.storage.len();
+        let wanted = |host: &HostId| if *host < first { storage } else { gateways };
+        let may_fail = |host: &HostId| self.knobs.may_fail(*host) && self.standing(*host) != Standing::Applicant;
+self.hosts().filter(wanted).filter(may_fail).collect()
+    }
+
+    /// Gives every storage node that is to have one a role and puts the layout in force, through the first gateway.
+    pub(super) async fn apply_layout(&self) -> anyhow::Result<()> {
+        let front = self.front(0).context("the first gateway is down")?;
+        let roles: Vec<(NodeId, LayoutRole)> = {
+            let state = self.state.lock();
+            let storage = state.hosts.iter().take(self.knobs.roles);
+            storage.map(|host| (host.key.id(), role(host.zone, 1 << 40))).collect()
+        };
+        for _ in 0..100 {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let stage = |staged: &mut StagedChanges, stamp| {
+                for (node, role) in &roles {
+                    staged.stage_role(*node, Some(role.clone()), stamp);
+                }
+            };
+            if let Err(error) = front.layout.stage(stage).await {
+                self.log.event("t", format!("staging: {error}"));
+                continue;
+            }
+            match front.layout.apply(1).await {
+                Ok(applied) => {
+                    let epoch = applied.active.epoch;
+                    self.log.event("t", format!("layout 1 is in force, epoch {epoch}"));
+                    return Ok(());
+                }
+                Err(error) => self.log.event("t", format!("applying: {error}")),
+            }
+        }
+        anyhow::bail!("no layout could be applied on a healthy cluster; zones: {ZONES}")
+    }
+}

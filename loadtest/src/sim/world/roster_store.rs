@@ -1,0 +1,133 @@
+//! A host's roster file, in memory. It survives crashes, and a write replaces it atomically or not at all.
+
+use async_trait::async_trait;
+use hayloft_common::env::Env;
+use hayloft_proto::roster::{Roster, RosterError};
+use hayloft_proto::roster_file::{RosterFileError, RosterStore, SavedRoster};
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+const WRITE_TIME: Duration = Duration::from_millis(5);
+
+/// What goes wrong with writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum WriteFault {
+    Slow(Duration),
+    /// The file keeps its old content.
+    FailsBefore,
+    /// The file has the new content, as when only the directory cannot be synced.
+    FailsAfter,
+}
+
+/// When an observer is told of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Moment {
+    BeforeWrite,
+    AfterWrite,
+}
+
+type Observer = Arc<dyn Fn(&Roster, Moment) + Send + Sync>;
+
+#[derive(Default)]
+struct State {
+    content: Option<Vec<u8>>,
+    fault: Option<WriteFault>,
+    observers: Vec<Observer>,
+    /// The number of the last save that began, and of the last that reached the file.
+    started: u64,
+    written: u64,
+}
+
+/// Cheap to clone.
+#[derive(Clone, Default)]
+pub(in crate::sim) struct RosterDisk(Arc<Mutex<State>>);
+
+impl RosterDisk {
+    pub(in crate::sim) fn load(&self) -> Result<Option<SavedRoster>, RosterError> {
+        self.0.lock().content.as_deref().map(SavedRoster::decode).transpose()
+    }
+
+    /// Writes the file while no daemon runs, as `hayloft init` and `hayloft join` do.
+    pub(in crate::sim) fn install(&self, saved: &SavedRoster) {
+        self.0.lock().content = Some(saved.encode());
+    }
+
+    pub(in crate::sim) fn set_fault(&self, fault: Option<WriteFault>) {
+        self.0.lock().fault = fault;
+    }
+
+    /// The observer may crash the host, which ends the write at that moment.
+    pub(in crate::sim) fn observe(&self, observer: impl Fn(&Roster, Moment) + Send + Sync + 'static) {
+        self.0.lock().observers.push(Arc::new(observer));
+    }
+
+    /// Observers hold the world, which holds this disk: neither would be freed.
+    pub(super) fn forget_observers(&self) {
+        self.0.lock().observers.clear();
+    }
+
+    /// Saves that daemons have begun.
+    #[cfg(test)]
+    pub(in crate::sim) fn saves(&self) -> u64 {
+        self.0.lock().started
+    }
+
+    /// The store of a daemon that runs on `env`.
+    pub(super) fn store(&self, env: Env) -> Arc<dyn RosterStore> {
+        Arc::new(Store { disk: self.clone(), env })
+    }
+
+    async fn tell(&self, roster: &Roster, moment: Moment) {
+        let observers = self.0.lock().observers.clone();
+        for observer in observers {
+            observer(roster, moment);
+        }
+        // The task of a host that has crashed is dropped here.
+        tokio::task::yield_now().await;
+    }
+
+    /// Whether the write reports success.
+    async fn write(&self, number: u64, saved: SavedRoster) -> bool {
+        let fault = self.0.lock().fault;
+        tokio::time::sleep(if let Some(WriteFault::Slow(time)) = fault { time } else { WRITE_TIME }).await;
+        if fault == Some(WriteFault::FailsBefore) {
+            return false;
+        }
+        self.tell(&saved.roster, Moment::BeforeWrite).await;
+        {
+            let mut state = self.0.lock();
+            if state.written < number {
+                (state.written, state.content) = (number, Some(saved.encode()));
+            }
+        }
+        self.tell(&saved.roster, Moment::AfterWrite).await;
+        fault != Some(WriteFault::FailsAfter)
+    }
+}
+
+struct Store {
+    disk: RosterDisk,
+    env: Env,
+}
+
+#[async_trait]
+impl RosterStore for Store {
+    /// As with a real file, the write goes on if the caller is cancelled.
+    async fn save(&self, saved: SavedRoster) -> Result<(), RosterFileError> {
+        let number = {
+            let mut state = self.disk.0.lock();
+            state.started += 1;
+            state.started
+        };
+        let (disk, (done, result)) = (self.disk.clone(), tokio::sync::oneshot::channel());
+        self.env.spawn("write the roster", async move {
+            let _ = done.send(disk.write(number, saved).await);
+        });
+        if result.await == Ok(true) {
+            return Ok(());
+        }
+        Err(RosterFileError::Write { path: "roster".into(), reason: io::Error::other("simulated failure") })
+    }
+}

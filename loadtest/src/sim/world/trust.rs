@@ -1,0 +1,108 @@
+//! The credentials of the simulated hosts: their keys, the secret, the root key and the first roster.
+
+use super::{RosterDisk, Standing, World};
+use crate::sim::knobs::rng;
+use crate::sim::net::HostId;
+use crate::sim::options::Bug;
+use hayloft_common::config::RpcSecret;
+use hayloft_common::env::Env;
+use hayloft_proto::roster::{Authority, Entry, Grant, MachineKeys, Roster, SigningKey, Statement};
+use hayloft_proto::roster_file::{Addresses, SavedRoster};
+use hayloft_proto::trust::Trust;
+use rand::RngExt as _;
+use std::sync::Arc;
+
+const SECRET: [u8; 32] = [7; 32];
+
+/// What a member has acknowledged as saved, about another host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Promise {
+    Admitted(HostId),
+    Removed(HostId),
+}
+
+impl World {
+    pub(in crate::sim) fn root_key(&self) -> SigningKey {
+        SigningKey::from_seed(&rng(self.seed, "root key").random())
+    }
+
+    /// It has the cluster ID of the secret, so that a cluster can be converted to it.
+    pub(in crate::sim) fn authority(&self) -> Authority {
+        Authority { root: self.root_key().id(), cluster: RpcSecret::new(SECRET).cluster_id() }
+    }
+
+    pub(in crate::sim) fn key(&self, host: HostId) -> SigningKey {
+        self.state.lock().hosts[host].key.clone()
+    }
+
+    /// Every simulated machine runs one daemon.
+    pub(in crate::sim) fn machine_keys(&self, host: HostId) -> MachineKeys {
+        let (id, is_node) = (self.id(host), self.storage_hosts().contains(&host));
+        MachineKeys { node: is_node.then_some(id), gateway: (!is_node).then_some(id) }
+    }
+
+    pub(in crate::sim) fn grant(&self, host: HostId) -> Grant {
+        let is_node = self.storage_hosts().contains(&host);
+        Grant {
+            name: self.name(host),
+            zone: format!("z{}", self.zone(host)),
+            storage: is_node && !self.knobs.members.bridges.contains(&host),
+            gateway: !is_node,
+        }
+    }
+
+    pub(in crate::sim) fn roster_disk(&self, host: HostId) -> RosterDisk {
+        self.state.lock().hosts[host].roster.clone()
+    }
+
+    /// Gives the first members their roster, unless the cluster starts with the secret.
+    pub(super) fn found_cluster(&self) {
+        if !self.knobs.members.starts_with_roster() {
+            return;
+        }
+        let (founders, authority, root) = (self.hosts_that_are(Standing::Member), self.authority(), self.root_key());
+        let add = |host: &HostId| Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root);
+        match Roster::new(authority).with_entries(founders.iter().map(add).collect()) {
+            Ok(roster) => {
+                let saved = SavedRoster { roster, addresses: Addresses::new() };
+                founders.into_iter().for_each(|host| self.roster_disk(host).install(&saved));
+            }
+            Err(error) => self.fault(format!("the first roster cannot be made: {error}")),
+        }
+    }
+
+    /// Notes what a host has acknowledged. Each of its starts checks that it still knows.
+    pub(in crate::sim) fn note_promise(&self, host: HostId, promise: Promise) {
+        self.state.lock().hosts[host].promises.push(promise);
+    }
+
+    pub(in crate::sim) fn promises(&self, host: HostId) -> Vec<Promise> {
+        self.state.lock().hosts[host].promises.clone()
+    }
+
+    /// What a daemon reads at its start. A converted host drops the secret once its roster has retired it.
+    pub(super) fn load_trust(&self, host: HostId, env: &Env) -> anyhow::Result<Arc<Trust>> {
+        let disk = self.roster_disk(host);
+        let saved = disk.load()?;
+        let roster = saved.as_ref().map(|saved| &saved.roster);
+        for promise in self.promises(host) {
+            let (is_kept, what, whom) = match promise {
+                Promise::Admitted(other) => {
+                    let id = self.id(other);
+                    (roster.is_some_and(|roster| roster.member(id).is_some() || roster.is_removed(id)), "admission", other)
+                }
+                Promise::Removed(other) => (roster.is_some_and(|roster| roster.is_removed(self.id(other))), "removal", other),
+            };
+            if !is_kept {
+                let (name, whom) = (self.name(host), self.name(whom));
+                self.fault(format!("{name} acknowledged the {what} of {whom}, and has lost it in a restart"));
+            }
+        }
+        let has_secret = !self.knobs.members.starts_with_roster() && !roster.is_some_and(Roster::is_secret_retired);
+        let secret = has_secret.then(|| RpcSecret::new(SECRET));
+        let trust = Trust::new(self.key(host), secret, saved, Some(disk.store(env.clone())))?;
+        trust.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
+        trust.check_own_key()?;
+        Ok(trust)
+    }
+}
