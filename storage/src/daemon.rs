@@ -210,8 +210,17 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
-    let node =
-        Arc::new(Node { env: env.clone(), id, started, asked, asked_by_client, control, rows, blocks });
+    let node = Arc::new(Node {
+        env: env.clone(),
+        id,
+        started,
+        asked,
+        asked_by_client,
+        forbidden: 0.into(),
+        control,
+        rows,
+        blocks,
+    });
     if parts.planted.has(PlantedBug::SkipRedo) {
         recovery.discard();
     }

@@ -12,7 +12,11 @@ use tokio::time::{Instant, sleep};
 const RECOVERY: Duration = Duration::from_secs(25);
 
 /// Runs `test` with a gateway in zone 0, and a bridge without data in each of `zones`.
-pub(super) fn behind_nat<F: Future<Output = ()>>(inbound: Inbound, zones: &[usize], test: impl FnOnce(Site) -> F) {
+pub(super) fn behind_nat<F: Future<Output = ()>>(
+    inbound: Inbound,
+    zones: &[usize],
+    test: impl FnOnce(Site) -> F,
+) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
         knobs.nat = Nat { closed: vec![0, 1, 2], inbound };

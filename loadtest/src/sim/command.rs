@@ -86,7 +86,17 @@ impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let (nodes, echo) = (self.nodes.map(usize::from), self.verbose > 0);
         let (bug, workload, k2v) = (self.bug, self.workload, self.k2v);
-        Options { seed, nodes, seconds: self.seconds, bug, workload, k2v, members: self.members, nat: self.nat, echo }
+        Options {
+            seed,
+            nodes,
+            seconds: self.seconds,
+            bug,
+            workload,
+            k2v,
+            members: self.members,
+            nat: self.nat,
+            echo,
+        }
     }
 
     fn replay(&self, seed: u64) -> String {
@@ -96,8 +106,9 @@ impl SimArgs {
         let workload = self.workload.map(|workload| format!(" --workload {}", workload.name()));
         let workload = workload.unwrap_or_default();
         let k2v = if self.k2v { " --k2v" } else { "" };
-let members = self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
-let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
+        let members =
+            self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
+        let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
         format!("hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{members}{nat}")
     }
 }

@@ -47,11 +47,11 @@ pub(super) async fn check(site: &Site) {
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
     let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
-let is_reachable = |host: HostId| !world.knobs.is_closed(host) && !world.is_gone(host);
-if !world.storage_hosts().any(|host| is_reachable(host) && !zone.contains(&host)) {
-site.tally("health: the zone has the only bridges");
-return;
-}
+    let is_reachable = |host: HostId| !world.knobs.is_closed(host) && !world.is_gone(host);
+    if !world.storage_hosts().any(|host| is_reachable(host) && !zone.contains(&host)) {
+        site.tally("health: the zone has the only bridges");
+        return;
+    }
     // Undetected rot is a lost copy already, and no status can know of it.
     let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
     let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
@@ -111,13 +111,14 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         tokio::time::sleep(POLL).await;
     }
     world.log.event(FAULT, format!("the zone of the hosts {:?} is lost", trial.zone));
-let had_bridge = world.hosts().flat_map(|host| world.bridges_of(host)).any(|host| trial.zone.contains(&host));
+    let had_bridge =
+        world.hosts().flat_map(|host| world.bridges_of(host)).any(|host| trial.zone.contains(&host));
     for host in &trial.zone {
         world.crash(*host, true, 0);
     }
-if had_bridge && !world.knobs.nat.closed.is_empty() {
-tokio::time::sleep(REROUTE).await;
-}
+    if had_bridge && !world.knobs.nat.closed.is_empty() {
+        tokio::time::sleep(REROUTE).await;
+    }
     let mut failed = Vec::new();
     if !site.put("t", gateway, "probe/zone", 2 * world.knobs.domain.block_size as u64, 0).await {
         failed.push("a put failed".to_owned());

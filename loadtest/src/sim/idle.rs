@@ -39,7 +39,9 @@ fn a_cluster_that_nobody_uses_writes_nothing() {
 fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters() {
     behind_nat(Inbound::Dropped, &[0, 1], |site| async move {
         let world = &site.world;
-        let state = || -> Vec<_> { world.hosts().map(|host| (world.roster_disk(host).saves(), world.bridges_of(host))).collect() };
+        let state = || -> Vec<_> {
+            world.hosts().map(|host| (world.roster_disk(host).saves(), world.bridges_of(host))).collect()
+        };
         let before = state();
         // Longer than a poll at a bridge.
         for _ in 0..12 {

@@ -17,10 +17,11 @@ const PER_BLOCK: Duration = Duration::from_secs(1);
 
 /// Whether a request through a gateway must be served, whatever goes wrong in this run.
 fn is_due(world: &World, gateway: usize) -> bool {
-let knobs = &world.knobs;
-let (struck, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
-let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host)) && struck.iter().any(|host| !knobs.is_closed(*host));
-knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
+    let knobs = &world.knobs;
+    let (struck, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
+    let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host))
+        && struck.iter().any(|host| !knobs.is_closed(*host));
+    knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
 /// Notes it if a request that was due was not served, or too late. `bytes` is what it moves.

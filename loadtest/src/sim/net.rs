@@ -142,7 +142,7 @@ impl SimNetwork {
             start: Instant::now(),
             listeners: BTreeMap::new(),
             cut: BTreeMap::new(),
-closed: BTreeMap::new(),
+            closed: BTreeMap::new(),
             latency: BTreeMap::new(),
             extra: BTreeMap::new(),
             silent: BTreeSet::new(),
@@ -479,7 +479,10 @@ impl SimNet {
     fn reach(&self, remote: HostId) -> Option<Duration> {
         let mut state = self.network.0.lock();
         let (there, back) = ((self.host, remote), (remote, self.host));
-        let lost = state.closed.get(&there) == Some(&Inbound::Dropped) || state.is_cut(there) || state.is_cut(back) || state.silent.contains(&remote);
+        let lost = state.closed.get(&there) == Some(&Inbound::Dropped)
+            || state.is_cut(there)
+            || state.is_cut(back)
+            || state.silent.contains(&remote);
         (!lost).then(|| state.delay(there) + state.delay(back))
     }
 }
@@ -504,7 +507,7 @@ impl Net for SimNet {
         let (accept, life) = {
             let state = self.network.0.lock();
             let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
-(accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.life(remote))
+            (accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.life(remote))
         };
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
         let accept = accept.ok_or_else(refused)?;

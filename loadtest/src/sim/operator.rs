@@ -106,8 +106,10 @@ fn shuffle(world: &World, now: &Now) -> Vec<Change> {
 fn free(world: &World, now: &Now) -> Vec<HostId> {
     world
         .storage_hosts()
-        .filter(|host| !now.roles.contains_key(host) && world.standing(*host) == Standing::Member && world.is_up(*host))
-.filter(|host| !world.knobs.members.without_data.contains(host))
+        .filter(|host| {
+            !now.roles.contains_key(host) && world.standing(*host) == Standing::Member && world.is_up(*host)
+        })
+        .filter(|host| !world.knobs.members.without_data.contains(host))
         .collect()
 }
 
@@ -319,14 +321,18 @@ fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool 
         .roles
         .keys()
         .copied()
-        .filter(|host| world.knobs.may_fail(*host) && now.can_spare(world, *host) && world.standing(*host) == Standing::Member)
-.filter(|host| !world.knobs.must_stay(*host))
+        .filter(|host| {
+            world.knobs.may_fail(*host)
+                && now.can_spare(world, *host)
+                && world.standing(*host) == Standing::Member
+        })
+        .filter(|host| !world.knobs.must_stay(*host))
         .collect();
     let Some(host) = one(random, &candidates).filter(|host| ledger.may_lose(*host)) else { return false };
-if world.knobs.members.starts_with_roster() && random.random_bool(0.7) {
-members::start_removal(world, host);
-return true;
-}
+    if world.knobs.members.starts_with_roster() && random.random_bool(0.7) {
+        members::start_removal(world, host);
+        return true;
+    }
     world.log.event(FAULT, format!("{} is gone for good", world.name(host)));
     world.crash(host, false, 0);
     world.set_standing(host, Standing::Gone);

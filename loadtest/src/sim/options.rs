@@ -93,9 +93,9 @@ impl Bug {
             Self::TriesStay => &[PlantedBug::LeakAttempts],
             Self::ChangesUnseen => &[PlantedBug::IgnoreChanges],
             Self::TornReads => &[PlantedBug::TrustDetails],
-Self::InvitationTwice => &[PlantedBug::InvitationTwice],
-Self::RosterGoesBack => &[PlantedBug::RosterGoesBack],
-Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
+            Self::InvitationTwice => &[PlantedBug::InvitationTwice],
+            Self::RosterGoesBack => &[PlantedBug::RosterGoesBack],
+            Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
         };
         bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
@@ -111,14 +111,17 @@ Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
             | Self::EarlyBlockDeletion
             | Self::DroppedEpochCheck
             | Self::TornReads
-            | Self::WrittenTwice | Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections => Workload::Objects,
-}
-}
+            | Self::WrittenTwice
+            | Self::InvitationTwice
+            | Self::RosterGoesBack
+            | Self::RemovalKeepsConnections => Workload::Objects,
+        }
+    }
 
-/// Whether only runs in which machines join and are removed can show it.
-pub(super) fn needs_joining(self) -> bool {
-matches!(self, Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections)
-}
+    /// Whether only runs in which machines join and are removed can show it.
+    pub(super) fn needs_joining(self) -> bool {
+        matches!(self, Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections)
+    }
 }
 
 /// What to run.

@@ -28,8 +28,15 @@ async fn cluster(
     repeat_overtaken: bool,
     change: impl FnOnce(&mut Knobs),
 ) -> Site {
-    let options =
-        Options { seed: 1, nodes: Some(3), workload: Some(Workload::Objects), bug, members: Some(Members::Secret), nat: Some(false), ..Options::default() };
+    let options = Options {
+        seed: 1,
+        nodes: Some(3),
+        workload: Some(Workload::Objects),
+        bug,
+        members: Some(Members::Secret),
+        nat: Some(false),
+        ..Options::default()
+    };
     let mut knobs = Knobs::draw(&options);
     knobs.storage.truncate(3);
     knobs.storage.iter_mut().for_each(|host| host.clock_offset = 0);

@@ -147,7 +147,8 @@ fn small_operations_take_one_round_trip_through_a_bridge() {
         let start = Instant::now();
         let three = site.call(0, |front| {
             Box::pin(async move {
-                let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
+                let (objects, bucket) =
+                    (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
                 objects.open(&bucket, "key", None).await?;
                 objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
                 objects.delete(&bucket, "key").await

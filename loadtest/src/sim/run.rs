@@ -76,7 +76,7 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
     }
     world.apply_layout().await?;
     let mut tries = 0;
-let is_member = |gateway: &usize| world.standing(world.knobs.storage.len() + gateway) == Standing::Member;
+    let is_member = |gateway: &usize| world.standing(world.knobs.storage.len() + gateway) == Standing::Member;
     for gateway in (0..world.knobs.gateways.len()).filter(is_member) {
         loop {
             let front = world.front(gateway).ok_or_else(|| anyhow::anyhow!("a gateway is down"))?;
@@ -132,7 +132,7 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
     // Three copies, of which two make a quorum.
     let ledger = Ledger::new(1);
     world.tester.spawn("network digest", digests(world.clone()));
-members::start(site);
+    members::start(site);
     for _ in 0..world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
@@ -155,9 +155,9 @@ members::start(site);
         followers = followed;
         tokio::time::sleep((until + FAULTS_END).saturating_sub(world.log.now())).await;
         faults::heal(world);
-members::finish(world).await;
+        members::finish(world).await;
         tokio::time::sleep(SETTLE).await;
-members::at_rest(site).await;
+        members::at_rest(site).await;
         answers(site).await;
         settle::settle(world, &ledger).await;
         at_rest(site).await;

@@ -28,6 +28,8 @@ pub struct Node {
     /// When anybody asked for data last, and when a client did.
     pub asked: LastUse,
     pub asked_by_client: LastUse,
+    /// Requests that were refused because their sender's role does not allow them. Honest members never cause one.
+    pub forbidden: AtomicU64,
     pub control: Arc<Control>,
     pub rows: Arc<Rows>,
     pub blocks: Arc<Blocks>,

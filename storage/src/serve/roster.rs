@@ -10,6 +10,7 @@ use hayloft_proto::join::Registrar;
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::membership::{PeerInfo, SyncRoster};
 use hayloft_proto::roster::MemberRole;
+use std::sync::atomic::Ordering;
 
 impl Service {
     /// Fails unless `peer` is among the `senders` of the request called `what`.
@@ -29,12 +30,16 @@ impl Service {
                 format!("a node without a role in the layout may not send {what}"),
             )),
             (Some(MemberRole::Storage), Senders::Gateways) => {
-                Err(RpcError::remote(RemoteCode::Forbidden, format!("only a gateway may send {what}")))
+                Err(self.forbid(peer, format!("only a gateway may send {what}")))
             }
-            (Some(MemberRole::Bridge), _) => {
-                Err(RpcError::remote(RemoteCode::Forbidden, format!("a bridge may not send {what}")))
-            }
+            (Some(MemberRole::Bridge), _) => Err(self.forbid(peer, format!("a bridge may not send {what}"))),
         }
+    }
+
+    fn forbid(&self, peer: NodeId, reason: String) -> RpcError {
+        self.node.forbidden.fetch_add(1, Ordering::Relaxed);
+        tracing::debug!(peer = %peer.short(), reason, "a request was forbidden");
+        RpcError::remote(RemoteCode::Forbidden, reason)
     }
 
     pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> Answer {

@@ -68,10 +68,10 @@ fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
         Kind::MetadataFull => data::metadata_full(world, random),
         Kind::MetadataLost => data::metadata_lost(world, ledger, random),
         Kind::TornSnapshots => data::torn_snapshots(world, random),
-Kind::MappingsLost => routes::mappings_lost(world, random),
-Kind::CrashBridge => routes::crash_bridge(world, random),
-Kind::SlowBridge => routes::slow_bridge(world, random),
-Kind::RosterDisk => data::roster_disk(world, random),
+        Kind::MappingsLost => routes::mappings_lost(world, random),
+        Kind::CrashBridge => routes::crash_bridge(world, random),
+        Kind::SlowBridge => routes::slow_bridge(world, random),
+        Kind::RosterDisk => data::roster_disk(world, random),
     }
 }
 

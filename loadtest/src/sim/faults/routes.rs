@@ -40,7 +40,9 @@ pub(super) fn slow_bridge(world: &World, random: &mut StdRng) {
     let Some(bridge) = busy_bridge(world, random) else { return };
     let (extra, hold) = (Duration::from_millis(random.random_range(100..4_000)), hold(random));
     world.log.event(FAULT, format!("bridge {} takes {extra:?} longer for {hold:?}", world.name(bridge)));
-    let delay = move |world: &World, extra| world.hosts().for_each(|host| world.network.set_extra(bridge, host, extra));
+    let delay = move |world: &World, extra| {
+        world.hosts().for_each(|host| world.network.set_extra(bridge, host, extra))
+    };
     delay(world, extra);
     later(world, hold, move |world| delay(world, Duration::ZERO));
 }

@@ -39,7 +39,13 @@ pub(in crate::sim) enum Rival {
 
 impl Default for MemberKnobs {
     fn default() -> Self {
-        Self { kind: Members::Secret, anchor: 0, bridges: Vec::new(), without_data: Vec::new(), joins: Vec::new() }
+        Self {
+            kind: Members::Secret,
+            anchor: 0,
+            bridges: Vec::new(),
+            without_data: Vec::new(),
+            joins: Vec::new(),
+        }
     }
 }
 
@@ -70,7 +76,8 @@ impl Knobs {
     pub(in crate::sim) fn add_node(&mut self, zone: usize, clock_offset: i64) -> HostId {
         let host = self.storage.len();
         if let Some(victims) = &mut self.victims {
-            let is_struck = victims.iter().any(|victim| self.storage.get(*victim).is_some_and(|node| node.zone == zone));
+            let is_struck =
+                victims.iter().any(|victim| self.storage.get(*victim).is_some_and(|node| node.zone == zone));
             victims.iter_mut().filter(|victim| **victim >= host).for_each(|gateway| *gateway += 1);
             victims.extend(is_struck.then_some(host));
         }
@@ -101,12 +108,13 @@ impl Knobs {
     pub(super) fn draw_members(&mut self, options: &Options) {
         use Members::{Conversion, Joining, Roster, Secret};
         let random = &mut rng(options.seed, "members");
-        let drawn = match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
-            _ if options.bug.is_some_and(Bug::needs_joining) => Joining,
-            // Turmoil needs exactly one spare node for each node in the layout.
-            Joining if self.turmoil => Roster,
-            drawn => drawn,
-        };
+        let drawn =
+            match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
+                _ if options.bug.is_some_and(Bug::needs_joining) => Joining,
+                // Turmoil needs exactly one spare node for each node in the layout.
+                Joining if self.turmoil => Roster,
+                drawn => drawn,
+            };
         self.members.kind = options.members.unwrap_or(drawn);
         if matches!(self.members.kind, Joining | Conversion) {
             self.mix.add(Kind::RosterDisk, 25);
@@ -125,13 +133,15 @@ impl Knobs {
     }
 
     fn draw_join(&mut self, random: &mut StdRng) {
-        let (zone, is_bridge, leaves) = (random.random_range(0..ZONES), random.random_bool(0.25), random.random_bool(0.6));
+        let (zone, is_bridge, leaves) =
+            (random.random_range(0..ZONES), random.random_bool(0.25), random.random_bool(0.6));
         let mut add = |random: &mut StdRng| {
             let offset = clock_offset(random);
             if is_bridge { self.add_bridge(zone, offset) } else { self.add_node(zone, offset) }
         };
         let applicant = add(random);
-        let rival = pick(random, &[None, Some(Rival::AtOnce), Some(Rival::Later)]).map(|when| (add(random), when));
+        let rival =
+            pick(random, &[None, Some(Rival::AtOnce), Some(Rival::Later)]).map(|when| (add(random), when));
         let plan = JoinPlan { applicant, rival, leaves };
         self.members.without_data.extend(plan.hosts().filter(|_| leaves && !is_bridge));
         self.members.joins.push(plan);

@@ -177,16 +177,16 @@ impl Knobs {
 
     /// Draws everything.
     pub(super) fn draw(options: &Options) -> Self {
-let mut knobs = Self::draw_with_secret(options);
-// Storage hosts are added first, because the gateways' numbers follow theirs.
-knobs.draw_anchor(options);
-knobs.draw_members(options);
-knobs.draw_nat(options);
-knobs
-}
+        let mut knobs = Self::draw_with_secret(options);
+        // Storage hosts are added first, because the gateways' numbers follow theirs.
+        knobs.draw_anchor(options);
+        knobs.draw_members(options);
+        knobs.draw_nat(options);
+        knobs
+    }
 
-/// A cluster with a secret, in which every node is reachable.
-fn draw_with_secret(options: &Options) -> Self {
+    /// A cluster with a secret, in which every node is reachable.
+    fn draw_with_secret(options: &Options) -> Self {
         let random = &mut rng(options.seed, "knobs");
         let drawn = random.random_range(3..=6);
         let nodes = options.nodes.unwrap_or(drawn).max(ZONES);
@@ -278,8 +278,8 @@ fn draw_with_secret(options: &Options) -> Self {
             long: random.random_bool(0.04),
             rounds: pick(random, &[1, 1, 2]),
             rpc: rpc(random),
-members: MemberKnobs::default(),
-nat: Nat::default(),
+            members: MemberKnobs::default(),
+            nat: Nat::default(),
         }
     }
 }

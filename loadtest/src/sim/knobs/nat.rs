@@ -30,7 +30,8 @@ impl Knobs {
         }
         let random = &mut rng(options.seed, "NAT");
         let open_zone = random.random_bool(0.6).then(|| random.random_range(0..ZONES));
-        let is_closed = |host: &HostId| *host != self.members.anchor && Some(self.storage[*host].zone) != open_zone;
+        let is_closed =
+            |host: &HostId| *host != self.members.anchor && Some(self.storage[*host].zone) != open_zone;
         self.nat = Nat {
             closed: (0..self.storage.len()).filter(is_closed).collect(),
             inbound: pick(random, &[Inbound::Dropped, Inbound::Dropped, Inbound::Refused]),

@@ -75,7 +75,8 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
             Standing::Applicant => roster.member(id).is_none(),
             // A machine that was refused has no roster of its own, unlike a member that died.
             Standing::Gone => {
-                let was_refused = world.knobs.members.joins_later(host) && matches!(world.roster_disk(host).load(), Ok(None));
+                let was_refused = world.knobs.members.joins_later(host)
+                    && matches!(world.roster_disk(host).load(), Ok(None));
                 !was_refused || roster.member(id).is_none()
             }
         };
@@ -92,7 +93,10 @@ pub(super) async fn contacts(world: &World, removed: HostId) -> Vec<String> {
     let mut found = successful_calls(world, removed, &members).await;
     for member in members {
         for (from, to) in [(removed, member), (member, removed)] {
-            if world.membership(from).is_some_and(|from| from.cluster().pool().peer_stats(world.id(to)).connected) {
+            if world
+                .membership(from)
+                .is_some_and(|from| from.cluster().pool().peer_stats(world.id(to)).connected)
+            {
                 found.push(format!("{} is connected to {}", world.name(from), world.name(to)));
             }
         }
@@ -115,15 +119,18 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
     }
     let layout = front.membership.cluster().layout();
     let has_role = |host: HostId| layout.has_role(world.id(host));
-    let nodes: Vec<HostId> = world.storage_hosts().filter(|host| world.standing(*host) == Standing::Member).collect();
+    let nodes: Vec<HostId> =
+        world.storage_hosts().filter(|host| world.standing(*host) == Standing::Member).collect();
     for from in nodes.iter().copied() {
         let Some(to) = nodes.iter().copied().find(|to| *to != from && has_role(*to)) else { continue };
         let pair = (from, to);
         let is_bridge = world.knobs.members.bridges.contains(&from);
-        let data_refusal = if has_role(from) || is_bridge { RemoteCode::Forbidden } else { RemoteCode::NotReady };
+        let data_refusal =
+            if has_role(from) || is_bridge { RemoteCode::Forbidden } else { RemoteCode::NotReady };
         expect_refusal(site, pair, WriteRows { mode: WriteMode::Put, rows: Vec::new() }, data_refusal).await;
         expect_refusal(site, pair, ListWorkers {}, RemoteCode::Forbidden).await;
-        expect_refusal(site, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden).await;
+        expect_refusal(site, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden)
+            .await;
         if !has_role(from) {
             let row = ReadRow { table: TableId::Object, partition_key: vec![0; 32], sort_key: Vec::new() };
             expect_refusal(site, pair, row, data_refusal).await;
@@ -132,7 +139,12 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
     }
 }
 
-async fn expect_refusal<M: Message>(site: &Site, (from, to): (HostId, HostId), message: M, expected: RemoteCode) {
+async fn expect_refusal<M: Message>(
+    site: &Site,
+    (from, to): (HostId, HostId),
+    message: M,
+    expected: RemoteCode,
+) {
     let world = &site.world;
     match call(world, from, to, message).await {
         // Nodes also answer `NotReady` for other reasons than the sender's role.

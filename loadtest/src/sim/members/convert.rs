@@ -47,7 +47,10 @@ async fn publish(world: &World, random: &mut StdRng, statement: Statement) {
     loop {
         // The secret can only be retired with a roster that has every member.
         let is_last = statement == Statement::RetireSecret;
-        let gateway = choose_gateway(world, random, |roster| !is_last || roster.members().count() == world.hosts().len()).await;
+        let gateway = choose_gateway(world, random, |roster| {
+            !is_last || roster.members().count() == world.hosts().len()
+        })
+        .await;
         sign(world, gateway, Signer::Root, |_| statement.clone());
         if !push(world, gateway).await.is_empty() {
             return;

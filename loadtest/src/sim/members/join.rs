@@ -96,13 +96,19 @@ struct State {
 }
 
 /// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are gone.
-pub(super) async fn join(site: &Site, random: &mut StdRng, plan: JoinPlan, crashes: Vec<Crash>) -> Option<HostId> {
+pub(super) async fn join(
+    site: &Site,
+    random: &mut StdRng,
+    plan: JoinPlan,
+    crashes: Vec<Crash>,
+) -> Option<HostId> {
     let (world, join) = (&site.world, Join::new(site, random, crashes));
     let token = join.invite(random, plan.applicant, VALID_MS).await;
     let refusals = match plan.rival {
         None => vec![join.enter(&token, plan.applicant).await],
         Some((rival, Rival::AtOnce)) => {
-            let (one, other) = futures::future::join(join.enter(&token, plan.applicant), join.enter(&token, rival)).await;
+            let (one, other) =
+                futures::future::join(join.enter(&token, plan.applicant), join.enter(&token, rival)).await;
             vec![one, other]
         }
         Some((rival, Rival::Later)) => {
@@ -129,7 +135,9 @@ pub(super) async fn join(site: &Site, random: &mut StdRng, plan: JoinPlan, crash
     match admitted[..] {
         [host] if !world.is_gone(host) => Some(host),
         _ => {
-            world.fault(format!("one machine of {plan:?} must be admitted for good, but these were: {admitted:?}"));
+            world.fault(format!(
+                "one machine of {plan:?} must be admitted for good, but these were: {admitted:?}"
+            ));
             None
         }
     }
@@ -141,7 +149,9 @@ pub(super) async fn try_expired_token(site: &Site, random: &mut StdRng, host: Ho
     let token = join.invite(random, host, EXPIRED_MS).await;
     match join.apply(&token, host).await {
         Err(JoinError::Refused(JoinRefusal::Expired)) => site.tally("join: token has expired"),
-        other => site.world.fault(format!("an expired token was answered with {:?}", other.map(|_| "an admission"))),
+        other => site
+            .world
+            .fault(format!("an expired token was answered with {:?}", other.map(|_| "an admission"))),
     }
 }
 
@@ -200,12 +210,15 @@ impl Join {
             self.state.lock().gateway = Some(gateway);
             let token = Token::new(random.random(), world.authority().root, vec![address(registrar)]);
             let (key, this) = (token.key().id(), self.clone());
-            world.roster_disk(registrar).observe(move |roster, moment| match roster.invitation(key).map(|invited| invited.state) {
-                Some(InvitationState::Open) => this.reach(Step::SavingInvitation(moment), applicant),
-                Some(_) => this.reach(Step::SavingAdmission(moment), applicant),
-                None => {}
+            world.roster_disk(registrar).observe(move |roster, moment| {
+                match roster.invitation(key).map(|invited| invited.state) {
+                    Some(InvitationState::Open) => this.reach(Step::SavingInvitation(moment), applicant),
+                    Some(_) => this.reach(Step::SavingAdmission(moment), applicant),
+                    None => {}
+                }
             });
-            let invitation = Invitation { key, grant: grant.clone(), registrar: world.id(registrar), expires_ms };
+            let invitation =
+                Invitation { key, grant: grant.clone(), registrar: world.id(registrar), expires_ms };
             world.log.event(FAULT, format!("{} invites {}", world.name(gateway), grant.name));
             sign(world, gateway, signer, |_| Statement::Invite(invitation));
             self.reach(Step::Signed, applicant);
@@ -239,7 +252,9 @@ impl Join {
         let world = &self.site.world;
         loop {
             let answer = world.run_on(host, |env| self.clone().attempt(env, token.clone(), host)).await;
-            let outcome = answer.as_ref().map(|answer| answer.as_ref().map(|_| "admitted").map_err(ToString::to_string));
+            let outcome = answer
+                .as_ref()
+                .map(|answer| answer.as_ref().map(|_| "admitted").map_err(ToString::to_string));
             world.log.event(FAULT, format!("{} applies: {outcome:?}", world.name(host)));
             match answer {
                 Some(Ok(joined)) => {
@@ -249,7 +264,8 @@ impl Join {
                         return Ok(joined);
                     }
                 }
-                None | Some(Err(JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Failed(_)))) => {}
+                None
+                | Some(Err(JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Failed(_)))) => {}
                 Some(Err(error)) => return Err(error),
             }
             tokio::time::sleep(RETRY).await;

@@ -13,12 +13,18 @@ use std::time::Duration;
 pub(super) const RETRY: Duration = Duration::from_millis(500);
 
 /// Waits until a gateway runs whose roster, if it has one, fulfils `knows`.
-pub(super) async fn choose_gateway(world: &World, random: &mut StdRng, knows: impl Fn(&Roster) -> bool) -> HostId {
+pub(super) async fn choose_gateway(
+    world: &World,
+    random: &mut StdRng,
+    knows: impl Fn(&Roster) -> bool,
+) -> HostId {
     loop {
         let mut gateways = world.hosts_that_are(Standing::Member);
         gateways.retain(|host| {
             let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
-            running.is_some_and(|gateway| gateway.cluster().pool().trust().roster().is_none_or(|roster| knows(&roster)))
+            running.is_some_and(|gateway| {
+                gateway.cluster().pool().trust().roster().is_none_or(|roster| knows(&roster))
+            })
         });
         if let Some(gateway) = any(random, &gateways) {
             return gateway;
@@ -35,7 +41,12 @@ pub(super) enum Signer {
 }
 
 /// Adds a statement to the roster of a running gateway, in memory.
-pub(super) fn sign(world: &World, gateway: HostId, signer: Signer, statement: impl FnOnce(&Roster) -> Statement) {
+pub(super) fn sign(
+    world: &World,
+    gateway: HostId,
+    signer: Signer,
+    statement: impl FnOnce(&Roster) -> Statement,
+) {
     let add = |trust: &Trust| -> Result<_, TrustError> {
         let roster = trust.roster().unwrap_or_else(|| Roster::new(world.authority()).into());
         match signer {
@@ -58,7 +69,8 @@ pub(super) async fn push(world: &World, gateway: HostId) -> Vec<HostId> {
         Some(membership.sync_roster_everywhere().await)
     });
     let Some(answers) = pushed.await.flatten() else { return Vec::new() };
-    let has_saved = |host: &HostId| answers.iter().any(|(id, answer)| *id == world.id(*host) && answer.is_ok());
+    let has_saved =
+        |host: &HostId| answers.iter().any(|(id, answer)| *id == world.id(*host) && answer.is_ok());
     let saved: Vec<HostId> = world.storage_hosts().filter(has_saved).chain([gateway]).collect();
     world.log.event(FAULT, format!("the roster of {} is saved by the hosts {saved:?}", world.name(gateway)));
     saved

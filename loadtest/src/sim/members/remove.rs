@@ -47,9 +47,12 @@ pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> 
     world.set_standing(host, Standing::Removed);
     world.tester.spawn("watch a removed machine", watch(world.clone(), host));
     let id = world.id(host);
-    let signer = if world.grant(host).gateway || random.random_bool(0.3) { Signer::Root } else { Signer::Gateway };
+    let signer =
+        if world.grant(host).gateway || random.random_bool(0.3) { Signer::Root } else { Signer::Gateway };
     loop {
-        let gateway = choose_gateway(world, random, |roster| roster.member(id).is_some() || roster.is_removed(id)).await;
+        let gateway =
+            choose_gateway(world, random, |roster| roster.member(id).is_some() || roster.is_removed(id))
+                .await;
         world.log.event(FAULT, format!("{} removes {}", world.name(gateway), world.name(host)));
         sign(world, gateway, signer, |roster| roster.removal(vec![id]));
         let saved = push(world, gateway).await;
@@ -68,7 +71,8 @@ async fn watch(world: World, removed: HostId) {
         let mut informed = world.hosts_that_are(Standing::Member);
         informed.retain(|host| world.promises(*host).contains(&Promise::Removed(removed)));
         if let Some(call) = successful_calls(&world, removed, &informed).await.first() {
-            return world.fault(format!("{call} after the removal of {} was acknowledged", world.name(removed)));
+            return world
+                .fault(format!("{call} after the removal of {} was acknowledged", world.name(removed)));
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
@@ -86,7 +90,17 @@ pub(super) async fn successful_calls(world: &World, removed: HostId, members: &[
 }
 
 /// Sends a message with a daemon's own pool. `None` if that daemon does not run.
-pub(super) async fn call<M: Message>(world: &World, from: HostId, to: HostId, message: M) -> Option<Result<(), RpcError>> {
+pub(super) async fn call<M: Message>(
+    world: &World,
+    from: HostId,
+    to: HostId,
+    message: M,
+) -> Option<Result<(), RpcError>> {
     let (cluster, to) = (world.membership(from)?.cluster().clone(), world.id(to));
-    world.run_on(from, |_| async move { cluster.call(to, &message, Body::empty(), CALL_DEADLINE).await.map(drop) }).await
+    world
+        .run_on(
+            from,
+            |_| async move { cluster.call(to, &message, Body::empty(), CALL_DEADLINE).await.map(drop) },
+        )
+        .await
 }

@@ -55,7 +55,10 @@ fn crashes_at_each_step(party: Party) {
             let random = &mut world.rng(&format!("{party:?} {step:?}"));
             let admitted = join::join(&site, random, plan, vec![Crash(party, step)]).await;
             assert_eq!(admitted, Some(APPLICANT), "{step:?}");
-            assert!(site.counts.lock().contains_key(&format!("join: crash of the {party:?} at {step:?}")), "{step:?}");
+            assert!(
+                site.counts.lock().contains_key(&format!("join: crash of the {party:?} at {step:?}")),
+                "{step:?}"
+            );
             faults::heal(world);
             sleep(SETTLE).await;
             assert_eq!(rosters_agree(world), Ok(()), "{step:?}");
@@ -74,7 +77,8 @@ fn a_join_survives_a_crash_of_each_party_at_each_step() {
 
 #[test]
 fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
-    for fault in [WriteFault::FailsBefore, WriteFault::FailsAfter, WriteFault::Slow(Duration::from_secs(25))] {
+    for fault in [WriteFault::FailsBefore, WriteFault::FailsAfter, WriteFault::Slow(Duration::from_secs(25))]
+    {
         with_applicants(|site| async move {
             let world = &site.world;
             let (random, disk) = (&mut world.rng("test"), world.roster_disk(REGISTRAR));
@@ -86,9 +90,13 @@ fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
                 disk.set_fault(None);
                 restart(world, REGISTRAR);
             };
-            let (one, other, ()) = tokio::join!(biased; join.apply(&token, APPLICANT), join.apply(&token, RIVAL), mend);
+            let (one, other, ()) =
+                tokio::join!(biased; join.apply(&token, APPLICANT), join.apply(&token, RIVAL), mend);
             let refusals: Vec<JoinError> = [one.err(), other.err()].into_iter().flatten().collect();
-            assert!(matches!(refusals[..], [JoinError::Refused(JoinRefusal::Used)]), "{fault:?}: {refusals:?}");
+            assert!(
+                matches!(refusals[..], [JoinError::Refused(JoinRefusal::Used)]),
+                "{fault:?}: {refusals:?}"
+            );
         });
     }
 }
@@ -111,32 +119,38 @@ fn a_token_expires_but_the_machine_that_used_it_can_repeat_its_join() {
 
 #[test]
 fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
-    with_roster(|_| {}, |site| async move {
-        let (world, gateway) = (&site.world, 4);
-        put(&site, 1, "before", 100, None, NOW).await.unwrap();
-        remove(world, &mut world.rng("test"), gateway).await;
-        sleep(CUT_OFF).await;
-        assert_eq!(contacts(world, gateway).await, Vec::<String>::new());
-        assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
-        world.hosts().for_each(|host| restart(world, host));
-        sleep(SETTLE).await;
-        assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
-        put(&site, 0, "after", 100, None, NOW).await.unwrap();
-    });
+    with_roster(
+        |_| {},
+        |site| async move {
+            let (world, gateway) = (&site.world, 4);
+            put(&site, 1, "before", 100, None, NOW).await.unwrap();
+            remove(world, &mut world.rng("test"), gateway).await;
+            sleep(CUT_OFF).await;
+            assert_eq!(contacts(world, gateway).await, Vec::<String>::new());
+            assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
+            world.hosts().for_each(|host| restart(world, host));
+            sleep(SETTLE).await;
+            assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
+            put(&site, 0, "after", 100, None, NOW).await.unwrap();
+        },
+    );
 }
 
 #[test]
 fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() {
-    with_roster(|_| {}, |site| async move {
-        let (world, sleeper, removed) = (&site.world, 1, 2);
-        world.crash(sleeper, false, 0);
-        assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&sleeper));
-        sleep(SETTLE).await;
-        world.start(sleeper);
-        sleep(2 * CUT_OFF).await;
-        assert_eq!(contacts(world, removed).await, Vec::<String>::new());
-        assert_eq!(rosters_agree(world), Ok(()));
-    });
+    with_roster(
+        |_| {},
+        |site| async move {
+            let (world, sleeper, removed) = (&site.world, 1, 2);
+            world.crash(sleeper, false, 0);
+            assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&sleeper));
+            sleep(SETTLE).await;
+            world.start(sleeper);
+            sleep(2 * CUT_OFF).await;
+            assert_eq!(contacts(world, removed).await, Vec::<String>::new());
+            assert_eq!(rosters_agree(world), Ok(()));
+        },
+    );
 }
 
 #[test]

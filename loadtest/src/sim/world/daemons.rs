@@ -57,14 +57,14 @@ impl World {
         host_state.starts += 1;
         let mut random = rng(self.seed, &format!("host {host} start {}", host_state.starts));
         host_state.tasks = SimTasks::new(random.next_u64());
-let env = Env {
+        let env = Env {
             clock: host_state.clock.clone(),
             entropy: Arc::new(SimEntropy::new(random.next_u64())),
             tasks: Arc::new(host_state.tasks.clone()),
             net: Arc::new(self.network.host(host)),
-};
-host_state.env = Some(env.clone());
-env
+        };
+        host_state.env = Some(env.clone());
+        env
     }
 
     /// Starts a host that is down.
@@ -75,25 +75,27 @@ env
         self.network.revive(host);
         let env = self.new_env(host);
         self.log.event(FAULT, format!("{} starts", self.name(host)));
-let started = match self.standing(host) {
-Standing::Applicant => Ok(()),
-_ if self.storage_hosts().contains(&host) => self.start_storage(host, env),
-_ => self.start_gateway(host, env),
-};
-if let Err(error) = started {
-self.fault(format!("{} cannot start: {error:#}", self.name(host)));
-}
+        let started = match self.standing(host) {
+            Standing::Applicant => Ok(()),
+            _ if self.storage_hosts().contains(&host) => self.start_storage(host, env),
+            _ => self.start_gateway(host, env),
+        };
+        if let Err(error) = started {
+            self.fault(format!("{} cannot start: {error:#}", self.name(host)));
+        }
     }
 
     fn secure(&self, host: HostId, env: &Env) -> Arc<PlainSecure> {
         Arc::new(PlainSecure { id: self.id(host), env: env.clone() })
     }
 
-/// The configured peers. A machine that has joined is given only its registrar.
-fn peers(&self, of: HostId) -> Vec<Peer> {
-let members = &self.knobs.members;
-let is_configured = |host: HostId| if members.joins_later(of) { host == members.anchor } else { !members.joins_later(host) };
-let others = self.storage_hosts().filter(|host| *host != of && is_configured(*host));
+    /// The configured peers. A machine that has joined is given only its registrar.
+    fn peers(&self, of: HostId) -> Vec<Peer> {
+        let members = &self.knobs.members;
+        let is_configured = |host: HostId| {
+            if members.joins_later(of) { host == members.anchor } else { !members.joins_later(host) }
+        };
+        let others = self.storage_hosts().filter(|host| *host != of && is_configured(*host));
         others.map(|host| Peer { id: None, addr: address(host) }).collect()
     }
 
@@ -186,7 +188,7 @@ let others = self.storage_hosts().filter(|host| *host != of && is_configured(*ho
         };
         let number = host - self.knobs.storage.len();
         self.state.lock().gateways[number] = Some(front);
-Ok(())
+        Ok(())
     }
 
     /// Stops a host as a power cut does (of the machine, if the others are not told; else they get resets). What its
@@ -212,7 +214,7 @@ Ok(())
             }
         };
         if let Some(running) = running {
-self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
+            self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
             running.node.control.cluster.pool().set_local(Arc::new(Gone));
         }
         drop(front);
@@ -222,10 +224,9 @@ self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
     pub(in crate::sim) fn end(&self) {
         for host in self.hosts() {
             self.crash(host, false, 0);
-self.roster_disk(host).forget_observers();
+            self.roster_disk(host).forget_observers();
         }
     }
-
 
     /// Runs `work` as a task of a host. `None` if the host is down, crashes meanwhile, or takes too long.
     pub(in crate::sim) async fn run_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(

@@ -111,10 +111,9 @@ impl World {
     /// A host's disks fail no further syncs, and its metadata is read as it is.
     pub(in crate::sim) fn mend_disks(&self, host: HostId) {
         let state = self.state.lock();
-state.hosts[host].roster.set_fault(None);
+        state.hosts[host].roster.set_fault(None);
         let Some(storage) = state.storage.get(host) else { return };
         storage.disks.iter().for_each(|disk| disk.fail_syncs(0));
         storage.metadata.tear_snapshots(false);
     }
-
 }

@@ -128,25 +128,29 @@ impl World {
                 name: format!("{kind}{index}"),
                 zone: host.zone,
                 key: SigningKey::from_seed(&rng(seed, &format!("key of host {index}")).random()),
-roster: RosterDisk::default(),
-promises: Vec::new(),
+                roster: RosterDisk::default(),
+                promises: Vec::new(),
                 clock: Arc::new(SimClock::new(start, host.clock_offset)),
                 tasks: SimTasks::new(0),
                 starts: 0,
                 env: None,
-standing: if knobs.members.joins_later(index) { Standing::Applicant } else { Standing::Member },
+                standing: if knobs.members.joins_later(index) {
+                    Standing::Applicant
+                } else {
+                    Standing::Member
+                },
             })
             .collect();
         for (a, one) in hosts.iter().enumerate() {
             for (b, other) in hosts.iter().enumerate() {
                 let (base, jitter) = knobs.latency[one.zone][other.zone];
                 network.set_latency(a, b, base, jitter);
-if one.zone != other.zone && knobs.is_closed(b) {
-network.close((a, b), knobs.nat.inbound);
-}
+                if one.zone != other.zone && knobs.is_closed(b) {
+                    network.close((a, b), knobs.nat.inbound);
+                }
             }
         }
-let storage = (0..knobs.storage.len()).map(|host| Storage::new(host, &knobs)).collect();
+        let storage = (0..knobs.storage.len()).map(|host| Storage::new(host, &knobs)).collect();
         let tester = Env {
             clock: Arc::new(SimClock::new(start, 0)),
             entropy: Arc::new(SimEntropy::new(rng(seed, "tester").next_u64())),
@@ -156,9 +160,9 @@ let storage = (0..knobs.storage.len()).map(|host| Storage::new(host, &knobs)).co
         let gateways = vec![None; knobs.gateways.len()];
         let state = State { hosts, storage, gateways, round: 0, forbidden: 0, chores: 0, faults: Vec::new() };
         let (bug, state) = (options.bug, Arc::new(Mutex::new(state)));
-let world = Self { log, network, knobs: Arc::new(knobs), tester, seed, bug, state };
-world.found_cluster();
-world
+        let world = Self { log, network, knobs: Arc::new(knobs), tester, seed, bug, state };
+        world.found_cluster();
+        world
     }
 
     pub(super) fn seed(&self) -> u64 {
@@ -301,8 +305,9 @@ world
     pub(super) fn victims(&self, storage: bool, gateways: bool) -> Vec<HostId> {
         let first = self.knobs.storage.len();
         let wanted = |host: &HostId| if *host < first { storage } else { gateways };
-        let may_fail = |host: &HostId| self.knobs.may_fail(*host) && self.standing(*host) != Standing::Applicant;
-self.hosts().filter(wanted).filter(may_fail).collect()
+        let may_fail =
+            |host: &HostId| self.knobs.may_fail(*host) && self.standing(*host) != Standing::Applicant;
+        self.hosts().filter(wanted).filter(may_fail).collect()
     }
 
     /// Gives every storage node that is to have one a role and puts the layout in force, through the first gateway.

@@ -60,8 +60,11 @@ impl World {
         if !self.knobs.members.starts_with_roster() {
             return;
         }
-        let (founders, authority, root) = (self.hosts_that_are(Standing::Member), self.authority(), self.root_key());
-        let add = |host: &HostId| Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root);
+        let (founders, authority, root) =
+            (self.hosts_that_are(Standing::Member), self.authority(), self.root_key());
+        let add = |host: &HostId| {
+            Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
+        };
         match Roster::new(authority).with_entries(founders.iter().map(add).collect()) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new() };
@@ -89,16 +92,23 @@ impl World {
             let (is_kept, what, whom) = match promise {
                 Promise::Admitted(other) => {
                     let id = self.id(other);
-                    (roster.is_some_and(|roster| roster.member(id).is_some() || roster.is_removed(id)), "admission", other)
+                    (
+                        roster.is_some_and(|roster| roster.member(id).is_some() || roster.is_removed(id)),
+                        "admission",
+                        other,
+                    )
                 }
-                Promise::Removed(other) => (roster.is_some_and(|roster| roster.is_removed(self.id(other))), "removal", other),
+                Promise::Removed(other) => {
+                    (roster.is_some_and(|roster| roster.is_removed(self.id(other))), "removal", other)
+                }
             };
             if !is_kept {
                 let (name, whom) = (self.name(host), self.name(whom));
                 self.fault(format!("{name} acknowledged the {what} of {whom}, and has lost it in a restart"));
             }
         }
-        let has_secret = !self.knobs.members.starts_with_roster() && !roster.is_some_and(Roster::is_secret_retired);
+        let has_secret =
+            !self.knobs.members.starts_with_roster() && !roster.is_some_and(Roster::is_secret_retired);
         let secret = has_secret.then(|| RpcSecret::new(SECRET));
         let trust = Trust::new(self.key(host), secret, saved, Some(disk.store(env.clone())))?;
         trust.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
