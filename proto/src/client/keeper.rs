@@ -103,7 +103,12 @@ impl Keeper {
         let trust = pool.member.trust.clone();
         let polls =
             self.kind == Kind::Small && pool.callbacks.get().is_some() && line.protocol() >= BRIDGE_PROTOCOL;
+        let bridge = route.bridge().filter(|bridge| *bridge != pool.secure.local_id());
         drop(pool);
+        let bridge_revoked = async {
+            let Some(bridge) = bridge else { return pending().await };
+            trust.revoked(bridge).await;
+        };
         let removed = self.peer.slot(self.kind).state.wait_for(|state| matches!(state, State::Removed));
         tokio::select! { biased;
             // First, because a revoked peer is also removed from the pool, which lets its calls finish.
@@ -112,6 +117,11 @@ impl Keeper {
                 self.then(State::Down(RpcError::Refused(Refusal::Removed)))
             }
             _ = removed => Next::Stop,
+            // A removed bridge is not told, and would go on carrying the connection.
+            () = bridge_revoked => {
+                line.cut();
+                self.then(State::Connecting)
+            }
             why = end => self.after_end(why),
             shorter = self.maintain(&line, &route, polls) => Next::Switch(shorter.into()),
         }
