@@ -95,6 +95,15 @@ export function ask(route, method, body) {
 }
 
 /**
+ * Whether the user's scope includes an endpoint. The gateway enforces it; pages only leave out what would be refused.
+ * @param {import("./app.js").Session} session
+ * @param {keyof Api.Endpoints["get"] | keyof Api.Endpoints["post"] | "*"} endpoint
+ */
+export function mayCall({ scope }, endpoint) {
+  return scope.includes("*") || scope.includes(endpoint);
+}
+
+/**
  * Calls a GET endpoint of the admin API.
  * @template {keyof Api.Endpoints["get"]} Name
  * @param {Name} endpoint

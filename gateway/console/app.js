@@ -16,6 +16,7 @@ import { uploads } from "./upload.js";
  * @property {boolean} isPrivate whether the connection uses TLS or stays on this machine
  * @property {string} name
  * @property {string | null} accessKeyId if the user signed in with one
+ * @property {string[]} scope the endpoints of the admin API that the user may call, or `*`
  * @property {boolean} mayBrowse
  * @property {{url: string, region: string}} s3
  * @property {{url: string} | null} k2v

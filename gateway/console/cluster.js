@@ -1,10 +1,12 @@
-// The page "Nodes": every storage node with its disks, by zone, and the gateways.
+// The page "Nodes": the machines, every storage node with its disks, by zone, the bridges and the gateways.
 
-import { act, read } from "./api.js";
+import { act, mayCall, read } from "./api.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { readHealth } from "./health.js";
-import { gatewayState, lastSeen, stateLabel, zonesOf } from "./nodes.js";
+import { addMachine } from "./machine-add.js";
+import { machinesCard, nextSteps } from "./machines.js";
+import { gatewayName, gatewayState, lastSeen, nameList, routeText, stateLabel, zonesOf } from "./nodes.js";
 import { layoutProgress } from "./progress.js";
 import {
   ask,
@@ -19,10 +21,19 @@ import {
   say,
   show,
   table,
+  warningList,
   withCode,
 } from "./ui.js";
 
 /** @typedef {import("./nodes.js").NamedNode} NamedNode */
+
+/**
+ * What the rows of the page are drawn from.
+ * @typedef {object} View
+ * @property {import("./app.js").Session} session
+ * @property {Api.ClusterStatus} status
+ * @property {Api.ClusterHealth} health
+ */
 
 /** @param {...import("./ui.js").Content} items */
 const steps = (...items) =>
@@ -39,24 +50,33 @@ function explainAdding() {
       ["Install Hayloft on the new machine. ", manualLink("installation#install-the-program", "Install the program")],
       [
         "Give it the cluster secret and the address of a running node, and start it. It then appears on this page, without a role. ",
-        manualLink("installation#3-start-the-storage-nodes", "Start a storage node"),
+        manualLink("installation", "Installation"),
       ],
       ["Assign its zone and capacity in the ", h("a", { href: "#/layout" }, "layout"), ", and apply the change."],
+    ),
+    h(
+      "p",
+      { class: "soft" },
+      "This cluster admits every node that has its secret. With a roster, a machine joins with one command, and can be removed without changing a secret. ",
+      manualLink("installation#convert-to-a-roster", "Convert to a roster"),
     ),
   );
 }
 
 /** @param {NamedNode} node */
-function explainReplacing({ id, name }) {
+function explainReplacing({ id, name, machine }) {
   show(
     `Replace ${name}`,
     steps(
-      "Install Hayloft on the new machine, give it the cluster secret, and start it.",
+      machine
+        ? 'Let the new machine join with "Add a machine".'
+        : "Install Hayloft on the new machine, give it the cluster secret, and start it.",
       [
-        "Run this command with the new node's host name or ID:",
+        "Run this command with the new node's name or ID:",
         copyable(`hayloft node replace ${id.slice(0, 16)} NEW-NODE --apply`, "the command"),
       ],
       "The new node takes over the zone, capacity and tags, and fetches its data from the other nodes.",
+      ...(machine ? [`Remove ${machine} from the machines, if it is still a member.`] : []),
     ),
     manualLink("disaster-recovery#replace-a-failed-node", "Replace a failed node"),
   );
@@ -96,12 +116,71 @@ function diskRow(name, { available, total, trouble }) {
 }
 
 /**
+ * The disks of a node that is up, or why it is not.
  * @param {NamedNode} node
  * @param {Api.ClusterHealth} health
  */
-function nodeRow(node, health) {
-  const { id, name, state, role, disks = [], metadataPartition: metadata, resyncQueueLen: queue } = node;
-  const failed = health.failedLinks?.find((link) => link.to === id);
+function nodeDetail(node, health) {
+  const { id, state, disks = [], metadataPartition: metadata } = node;
+  if (node.removed) {
+    return h(
+      "div",
+      {},
+      h(
+        "p",
+        { class: "bad" },
+        "Its machine was removed, but it still has a role. Its copies are unavailable until a layout without it is applied.",
+      ),
+      manualLink("layout#remove-a-machine", "Finish the removal"),
+    );
+  }
+  if (!state.isUp) {
+    const failed = health.failedLinks?.find((link) => link.to === id);
+    return h(
+      "div",
+      {},
+      h("p", { class: "bad" }, lastSeen(node)),
+      failed && h("small", {}, `Last connection error: ${failed.error}`),
+      manualLink("troubleshooting#a-node-is-down-or-does-not-join", "How to fix this"),
+    );
+  }
+  if (node.bridgeOnly) return h("p", { class: "soft" }, "Holds no data.");
+  return h(
+    "ul",
+    { class: "plain disks" },
+    disks.map((disk) => diskRow(disk.path, disk)),
+    metadata && diskRow("Metadata", metadata),
+  );
+}
+
+/**
+ * @param {NamedNode} node
+ * @param {import("./app.js").Session} session
+ */
+function nodeActions(node, session) {
+  const { name, state, role, stagedRole } = node;
+  const snapshot = button("Snapshot metadata", () => snapshotMetadata(node), "small", {
+    "aria-label": `Snapshot metadata of ${name}`,
+  });
+  const change = role
+    ? button("Replace", () => explainReplacing(node), "small", { "aria-label": `Replace ${name}` })
+    : h("a", { class: "button small", href: "#/layout" }, stagedRole ? "Review role" : "Assign a role");
+  return h(
+    "div",
+    { class: "row" },
+    state.isUp && mayCall(session, "CreateMetadataSnapshot") && snapshot,
+    mayCall(session, "UpdateClusterLayout") && change,
+  );
+}
+
+/**
+ * @param {NamedNode} node
+ * @param {View} view
+ */
+function nodeRow(node, { session, status, health }) {
+  const { id, name, state, role, stagedRole, resyncQueueLen: queue } = node;
+  const { routes = [] } = status;
+  const bridged = routes.filter(({ via }) => via === id).map(({ to }) => to);
   const line = (/** @type {unknown[]} */ ...parts) => h("small", {}, parts.filter(Boolean).join(" · "));
   return h(
     "li",
@@ -120,47 +199,45 @@ function nodeRow(node, health) {
       line(node.addr, node.garageVersion && `version ${node.garageVersion}`),
       line(
         role?.capacity && `Capacity ${size(role.capacity)}`,
-        typeof node.usedBytes === "number" && `${size(node.usedBytes)} used`,
+        stagedRole?.capacity && `${size(stagedRole.capacity)} staged in ${stagedRole.zone}`,
+        !node.bridgeOnly && typeof node.usedBytes === "number" && `${size(node.usedBytes)} used`,
         queue && `${count(queue, "block")} to fetch`,
       ),
-    ),
-    state.isUp
-      ? h(
-          "ul",
-          { class: "plain disks" },
-          disks.map((disk) => diskRow(disk.path, disk)),
-          metadata && diskRow("Metadata", metadata),
-        )
-      : h(
-          "div",
-          {},
-          h("p", { class: "bad" }, lastSeen(node)),
-          failed && h("small", {}, `Last connection error: ${failed.error}`),
-          manualLink("troubleshooting#a-node-is-down-or-does-not-join", "How to fix this"),
-        ),
-    h(
-      "div",
-      { class: "row" },
       state.isUp &&
-        button("Snapshot metadata", () => snapshotMetadata(node), "small", {
-          "aria-label": `Snapshot metadata of ${name}`,
-        }),
-      role
-        ? button("Replace", () => explainReplacing(node), "small", { "aria-label": `Replace ${name}` })
-        : h("a", { class: "button small", href: "#/layout" }, "Assign a role"),
+        routes.length > 0 &&
+        line(routeText(id, status), bridged.length && `Bridge to ${nameList(status.nodes, bridged)}`),
     ),
+    nodeDetail(node, health),
+    !node.bridgeOnly && nodeActions(node, session),
   );
+}
+
+/**
+ * A card for each zone, and one for the nodes that are only bridges.
+ * @param {View} view
+ */
+function nodeCards(view) {
+  const zones = zonesOf(view.status.nodes, view.health, []);
+  const rows = (/** @type {NamedNode[]} */ nodes) =>
+    h(
+      "ul",
+      { class: "plain rows" },
+      nodes.map((node) => nodeRow(node, view)),
+    );
+  const cards = zones.map(({ name, nodes, state }) => {
+    const storing = nodes.filter((node) => !node.bridgeOnly);
+    const actions = name && badge(state.text, state.tone, state.tone);
+    return storing.length > 0 && card(name ? `Zone ${name}` : "Without a role", { actions }, rows(storing));
+  });
+  const bridges = zones.flatMap(({ nodes }) => nodes.filter((node) => node.bridgeOnly));
+  const text = ["They connect machines that have no open port. ", manualLink("networking#bridges")];
+  return [...cards, bridges.length > 0 && card("Bridges", { text }, rows(bridges))];
 }
 
 /** @param {Api.GatewayStatus[]} gateways */
 function gatewaysCard(gateways) {
   const rows = gateways.map((gateway) => [
-    h(
-      "span",
-      { class: "row" },
-      h("strong", {}, gateway.hostname || gateway.id.slice(0, 16)),
-      gateway.isSelf && badge("This gateway"),
-    ),
+    h("span", { class: "row" }, h("strong", {}, gatewayName(gateway)), gateway.isSelf && badge("This gateway")),
     [stateLabel(gatewayState(gateway)), !gateway.isUp && h("small", {}, lastSeen(gateway))],
     gateway.zone ?? "–",
     gateway.version ?? "–",
@@ -173,10 +250,12 @@ function gatewaysCard(gateways) {
 }
 
 /** @type {import("./app.js").Page} */
-export async function showCluster(place) {
+export async function showCluster(place, session) {
   const content = h("div", { class: "stack" });
+  const actions = h("div", { class: "row" });
+  /** @returns {Promise<void>} */
   const draw = async () => {
-    const [status, health, history, gateways] = await Promise.all([
+    const [status, health, history, gateways, roster] = await Promise.all([
       read("GetClusterStatus"),
       readHealth(),
       read("GetClusterLayoutHistory"),
@@ -184,25 +263,27 @@ export async function showCluster(place) {
         (topology) => gatewaysCard(topology.gateways),
         (error) => card("Gateways", { text: `Not available: ${error.message}` }),
       ),
+      mayCall(session, "GetRoster") ? read("GetRoster") : null,
     ]);
-    const zones = zonesOf(status.nodes, health, []).map(({ name, nodes, state }) =>
-      card(
-        name ? `Zone ${name}` : "Without a role",
-        { actions: name && badge(state.text, state.tone, state.tone) },
-        h(
-          "ul",
-          { class: "plain rows" },
-          nodes.map((node) => nodeRow(node, health)),
-        ),
-      ),
+    update(
+      content,
+      warningList(health.warnings ?? []),
+      nextSteps(session, status, health),
+      layoutProgress(history),
+      roster?.roster ? machinesCard(session, roster, draw) : null,
+      nodeCards({ session, status, health }),
+      gateways,
     );
-    update(content, layoutProgress(history), zones, gateways);
+    const add = roster?.secretRetired
+      ? button("Add a machine", () => addMachine(session, draw), "main", { icon: "plus" })
+      : button("Add node", explainAdding, "main", { icon: "plus" });
+    update(
+      actions,
+      mayCall(session, "UpdateClusterLayout") && h("a", { class: "button", href: "#/layout" }, "Edit layout"),
+      mayCall(session, "*") && add,
+    );
   };
   await draw();
-  const actions = [
-    h("a", { class: "button", href: "#/layout" }, "Edit layout"),
-    button("Add node", explainAdding, "main", { icon: "plus" }),
-  ];
   place.append(
     pageHeader("Nodes", {
       text: "Storage nodes hold the data. A zone is a site: a group of nodes that may fail together.",

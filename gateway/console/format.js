@@ -74,3 +74,11 @@ export function rounded(value) {
 export function latency(milliseconds) {
   return milliseconds < 1000 ? `${rounded(milliseconds)} ms` : `${rounded(milliseconds / 1000)} s`;
 }
+
+/**
+ * Text as one argument of a shell command.
+ * @param {string} text
+ */
+export function shellWord(text) {
+  return /^[\w.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+}

@@ -124,10 +124,13 @@ function roleEditor(id, name, layout) {
   };
 }
 
-/** @param {Api.ClusterLayout} layout */
-function parameterFields({ parameters, stagedParameters }) {
+/**
+ * @param {Api.ClusterLayout} layout
+ * @param {string | undefined} proposed a replication factor to select instead of the layout's
+ */
+function parameterFields({ parameters, stagedParameters }, proposed) {
   const zones = stagedParameters?.zoneRedundancy ?? parameters.zoneRedundancy ?? "maximum";
-  const copies = stagedParameters?.replicationFactor ?? parameters.replicationFactor ?? 3;
+  const copies = proposed ?? stagedParameters?.replicationFactor ?? parameters.replicationFactor ?? 3;
   /** @type {[string, string][]} */
   const minimums = ["1", "2", "3", "4", "5"].map((n) => [n, `At least ${n}`]);
   return h(
@@ -167,7 +170,7 @@ function confirmApply(version) {
 }
 
 /** @type {import("./app.js").Page} */
-export async function showLayout(place) {
+export async function showLayout(place, _session, _path, query) {
   const [{ nodes }, layout, history] = await Promise.all([
     read("GetClusterStatus"),
     read("GetClusterLayout"),
@@ -175,7 +178,8 @@ export async function showLayout(place) {
   ]);
   const name = namesOf(nodes);
   const order = (/** @type {string} */ id) => `${layout.roles.find((role) => role.id === id)?.zone ?? ""} ${name(id)}`;
-  const ids = [...new Set([...nodes, ...layout.roles, ...layout.stagedRoleChanges].map(({ id }) => id))];
+  const candidates = nodes.filter((node) => !node.bridgeOnly);
+  const ids = [...new Set([...candidates, ...layout.roles, ...layout.stagedRoleChanges].map(({ id }) => id))];
   const editors = ids.sort((a, b) => order(a).localeCompare(order(b))).map((id) => roleEditor(id, name(id), layout));
   const result = h("div", { "aria-live": "polite" });
 
@@ -229,7 +233,14 @@ export async function showLayout(place) {
           editors.map(({ cells }) => cells),
         ),
       ),
-      card("Redundancy", {}, parameterFields(layout)),
+      card(
+        "Redundancy",
+        {},
+        parameterFields(
+          layout,
+          FACTORS.find((factor) => factor === query.get("copies")),
+        ),
+      ),
     ],
     preview,
   );
@@ -254,7 +265,7 @@ export async function showLayout(place) {
         h(
           "div",
           { class: "row" },
-          h("span", { class: "grow" }, "Changes are staged but not applied."),
+          h("span", { class: "grow" }, "Changes are staged but not applied. Preview them below to apply them."),
           button("Revert", revert, "small"),
         ),
       ),

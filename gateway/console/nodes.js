@@ -8,19 +8,55 @@ import { duration } from "./format.js";
 /** @typedef {{name: string, nodes: NamedNode[], gateways: Api.GatewayStatus[], state: State}} Zone */
 
 /**
- * Names nodes by their host names, adding the start of the ID where several share one.
- * @param {{hostname?: string | null, id: string}[]} nodes
+ * Names nodes by their machines or hosts, adding the start of the ID where several share a name.
+ * @param {{machine?: string | null, hostname?: string | null, id: string}[]} nodes
  * @returns {(id: string) => string}
  */
 export function namesOf(nodes) {
   /** @type {Map<string, string>} */
   const names = new Map();
-  for (const { id, hostname } of nodes) {
-    const isUnique = nodes.filter((other) => other.hostname === hostname).length === 1;
-    if (hostname) names.set(id, isUnique ? hostname : `${hostname} (${id.slice(0, 4)})`);
+  const named = nodes.map(({ id, machine, hostname }) => ({ id, name: machine ?? hostname }));
+  for (const { id, name } of named) {
+    const isUnique = named.filter((other) => other.name === name).length === 1;
+    if (name) names.set(id, isUnique ? name : `${name} (${id.slice(0, 4)})`);
   }
   return (id) => names.get(id) ?? id.slice(0, 16);
 }
+
+/** @param {Api.GatewayStatus} gateway */
+export function gatewayName({ machine, hostname, id }) {
+  return machine || hostname || id.slice(0, 16);
+}
+
+/**
+ * How the other members reach a node that is up.
+ * @param {string} id
+ * @param {Api.ClusterStatus} status
+ */
+export function routeText(id, { nodes, routes = [] }) {
+  const inbound = routes.filter(({ to }) => to === id);
+  if (!inbound.length) return "Reached directly";
+  const bridges = nameList(
+    nodes,
+    inbound.map(({ via }) => via),
+  );
+  const callers = inbound.flatMap(({ from }) => from ?? []);
+  const isDirectFromHere = callers.length === inbound.length;
+  return isDirectFromHere
+    ? `Reached directly from this gateway, and through ${bridges} from ${nameList(nodes, callers)}`
+    : `Reached through ${bridges}`;
+}
+
+/**
+ * @param {Api.Node[]} nodes
+ * @param {string[]} ids may repeat
+ */
+export function nameList(nodes, ids) {
+  return new Intl.ListFormat("en").format([...new Set(ids)].map(namesOf(nodes)).sort());
+}
+
+/** @type {State} */
+export const REMOVED = { tone: "bad", text: "Removed", isUp: false };
 
 /** @type {Partial<Record<Api.NodeState, State>>} */
 const STATES = {
@@ -38,6 +74,7 @@ const STATES = {
  * @returns {State}
  */
 function stateOf(node, health) {
+  if (node.removed) return REMOVED;
   const trouble = STATES[health.nodes?.find(({ id }) => id === node.id)?.state ?? (node.isUp ? "up" : "down")];
   if (trouble) return trouble;
   if (node.disks?.some((disk) => disk.trouble)) return { tone: "warn", text: "Disk problem", isUp: true };

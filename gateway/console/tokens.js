@@ -35,6 +35,7 @@ const MONITORING = [
   "GetClusterTraffic",
   "GetClusterLayout",
   "GetClusterLayoutHistory",
+  "GetRoster",
   "GetNodeInfo",
   "ListWorkers",
   "ListBlockErrors",
@@ -64,7 +65,9 @@ function scopeField(scope = []) {
 /** @param {string[]} scope */
 function scopeCell(scope) {
   if (scope.includes("*")) return badge("Full access", "info", "shield");
-  if (scope.length === MONITORING.length && MONITORING.every((name) => scope.includes(name))) {
+  // Monitoring tokens from before release 0.3 lack GetRoster.
+  const names = new Set([...scope, "GetRoster"]);
+  if (names.size === MONITORING.length && MONITORING.every((name) => names.has(name))) {
     return badge("Monitoring", "", "eye");
   }
   const more = scope.length - NAMED_SCOPES;

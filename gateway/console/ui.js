@@ -346,17 +346,17 @@ export function form({ action, kind = "main", buttons, label }, content, act) {
 
 /**
  * A dialog with a form. It closes when `act` succeeds, and shows the error otherwise.
- * @param {{title: string, text?: Content, fields?: (Field | Node)[], action: string, kind?: string, confirm?: string}} question
- *   `confirm`: a word that must be typed first
+ * @param {{title: string, text?: Content, fields?: (Field | Node)[], action: string, kind?: string, confirm?: string, dismiss?: string}} question
+ *   `confirm`: a word that must be typed first; `dismiss`: the text of the button that declines
  * @param {(values: Record<string, string>) => unknown} act
  */
-export function ask({ title, text, fields = [], action, kind = "main", confirm }, act) {
+export function ask({ title, text, fields = [], action, kind = "main", confirm, dismiss = "Cancel" }, act) {
   const content = [
     text && h("div", { class: "stack" }, h("div", {}, text)),
     ...fields.map((field) => (field instanceof Node ? field : input(field))),
     confirm && input({ name: "confirm", label: `Type ${confirm} to confirm`, required: true }),
   ];
-  const buttons = button("Cancel", () => dialog.close());
+  const buttons = button(dismiss, () => dialog.close());
   const body = form({ action, kind, buttons }, content, async (values) => {
     if (confirm && values.confirm !== confirm) throw new Error(`The text does not match "${confirm}".`);
     await act(values);

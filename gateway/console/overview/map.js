@@ -6,7 +6,7 @@
 import { h, svg } from "../dom.js";
 import { latency, size } from "../format.js";
 import { icon } from "../icons.js";
-import { gatewayState, stateLabel } from "../nodes.js";
+import { gatewayName, gatewayState, stateLabel } from "../nodes.js";
 import { badge, table } from "../ui.js";
 
 /** @typedef {import("../nodes.js").Zone} Zone */
@@ -64,7 +64,7 @@ function linkBetween(links, a, b) {
   const link = links.find(({ zones }) => zones.includes(a.name) && zones.includes(b.name));
   if (link?.isUp === false || !a.state.isUp || !b.state.isUp) return { kind: "bad", text: "No link" };
   return typeof link?.rttMs === "number"
-    ? { kind: "up", text: latency(link.rttMs) }
+    ? { kind: "up", text: `${latency(link.rttMs)}${link.via?.length ? ", bridged" : ""}` }
     : { kind: "unknown", text: "Not measured" };
 }
 
@@ -167,23 +167,23 @@ function diskGauge({ path, available, total, trouble }) {
 }
 
 /** @param {import("../nodes.js").NamedNode} node */
-function nodeRow({ name, state, disks = [], role }) {
-  const detail =
-    state.tone === "good" ? h("small", {}, role?.capacity ? size(role.capacity) : "No role") : stateLabel(state);
+function nodeRow({ name, state, disks = [], role, bridgeOnly }) {
+  const purpose = bridgeOnly ? "Bridge" : role?.capacity ? size(role.capacity) : "No role";
+  const detail = state.tone === "good" ? h("small", {}, purpose) : stateLabel(state);
   return h(
     "li",
     {},
     icon("node", state.tone),
     h("span", { class: "zone-label", title: name }, name),
     detail,
-    state.isUp && h("span", { class: "gauges" }, disks.map(diskGauge)),
+    state.isUp && !bridgeOnly && h("span", { class: "gauges" }, disks.map(diskGauge)),
   );
 }
 
 /** @param {Api.GatewayStatus} gateway */
 function gatewayRow(gateway) {
   const state = gatewayState(gateway);
-  const name = gateway.hostname || gateway.id.slice(0, 16);
+  const name = gatewayName(gateway);
   const role = h("small", {}, gateway.isSelf ? "This gateway" : "Gateway");
   return h(
     "li",

@@ -94,6 +94,12 @@ impl Console {
             User::Operator(holder) => (holder.name(), None),
             User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone())),
         };
+        let scope = match user {
+            User::Operator(Holder::Master | Holder::Person(_)) => json!(["*"]),
+            User::Operator(Holder::Token(row)) => json!(row.scope.value),
+            User::Key(_) => json!([]),
+        };
+        about["scope"] = scope;
         about["name"] = name.into();
         about["accessKeyId"] = key.into();
         about["mayBrowse"] = caller(user).is_ok().into();

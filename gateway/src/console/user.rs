@@ -112,9 +112,9 @@ pub(super) fn is_own(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
     }
 }
 
-/// Whether a path concerns nodes and the layout, and no keys, tokens, buckets or objects.
+/// Whether a path concerns machines, nodes and the layout, and no keys, tokens, buckets or objects.
 fn is_cluster_management(path: &str) -> bool {
     let Some(endpoint) = path.strip_prefix("/api/") else { return ["/session", "/traffic"].contains(&path) };
     ["Cluster", "Node", "Worker"].iter().any(|word| endpoint.contains(word))
-        || ["ListEvents", "ListBlockErrors"].contains(&endpoint)
+        || ["ListEvents", "ListBlockErrors", "GetRoster", "CreateInvitation", "RemoveMachine"].contains(&endpoint)
 }

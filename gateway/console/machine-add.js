@@ -1,0 +1,139 @@
+// "Add a machine": creates an invitation, shows its join command, and follows the machine until it has joined.
+
+import { act, read } from "./api.js";
+import { h, update } from "./dom.js";
+import { moment, shellWord } from "./format.js";
+import { readHealth } from "./health.js";
+import { nextSteps, recoveryKeyCommand } from "./machines.js";
+import { routeText, zonesOf } from "./nodes.js";
+import { ask, choices, copyable, manualLink, messageOf, notice, poll, show, warningList } from "./ui.js";
+
+const WATCH_INTERVAL = 2000;
+
+/** @type {Parameters<typeof choices>[2]} */
+const KINDS = [
+  { value: "storage", title: "Storage", text: "Holds copies of the data. It needs no open port.", icon: "node" },
+  {
+    value: "bridge",
+    title: "Bridge only",
+    text: "Connects machines that have no open port, and holds no data. It needs an open port.",
+    icon: "link",
+  },
+  {
+    value: "gateway",
+    title: "Storage and gateway",
+    text: "Also serves S3 and this console. You need the recovery key.",
+    icon: "gateway",
+  },
+];
+
+/**
+ * What the person who hosts the machine can see.
+ * @param {Api.CreatedInvitation} invitation
+ */
+function exposure({ gateway, bridgeOnly }) {
+  const text = gateway
+    ? "Whoever controls a gateway can read, change and delete all data."
+    : bridgeOnly
+      ? "Its host sees the members' names and addresses and the amount of traffic, but no objects or keys."
+      : "Once it is in the layout, its host can read the objects that it stores, and the S3 secret keys. Encrypt private data in the client.";
+  return h("p", {}, h("strong", {}, "What the host can see. "), text, " ", manualLink("security", "Security model"));
+}
+
+/** @param {Api.CreatedInvitation} invitation */
+function instructions(invitation) {
+  const { name, zone, token, gateway, bridgeOnly, expires, replaces, warnings } = invitation;
+  const install = manualLink("installation#install-the-program", "Install Hayloft");
+  const invite = `sudo hayloft invite ${shellWord(name)}${zone === name ? "" : ` --zone=${shellWord(zone)}`} --gateway`;
+  const commands = gateway
+    ? [
+        ...recoveryKeyCommand("Inviting a gateway", invite),
+        h("p", {}, install, " on the new machine, and run the join command that this prints."),
+      ]
+    : [
+        h("p", {}, install, " on the new machine, and run this there:"),
+        copyable(`sudo hayloft join ${token}${bridgeOnly ? " --address HOST" : ""}`, "the join command"),
+        bridgeOnly && h("p", {}, "Replace ", h("code", {}, "HOST"), " with the machine's public name or IP address."),
+        h(
+          "p",
+          {},
+          h("strong", {}, "Copy it now: it is not shown again. "),
+          "It admits one machine and expires ",
+          moment(expires),
+          ". Send it privately.",
+          replaces.length > 0 && ` The earlier invitation for ${name} is cancelled.`,
+        ),
+      ];
+  return h("div", { class: "stack" }, commands, warningList(warnings), exposure(invitation));
+}
+
+/**
+ * How far the invited machine has come. `isOpen` says whether the instructions still apply.
+ * @param {import("./app.js").Session} session
+ * @param {Api.CreatedInvitation} invitation
+ * @returns {Promise<{isOpen: boolean, content: import("./ui.js").Content}>}
+ */
+async function progressOf(session, { id, name }) {
+  const roster = await read("GetRoster");
+  const machine = roster.machines.find((member) => member.name === name && !member.removed);
+  if (!machine) {
+    const listed = roster.invitations.find((open) => open.id === id);
+    // An invitation for a gateway has no ID here, because the command line creates it.
+    if (!id || (listed && !listed.expired)) return { isOpen: true, content: waiting(name) };
+    const text = `The invitation ${listed ? "has expired" : "was cancelled"}. Add the machine again for a new one.`;
+    return { isOpen: false, content: notice("warn", text) };
+  }
+  const [status, health] = await Promise.all([read("GetClusterStatus"), readHealth()]);
+  const node = zonesOf(status.nodes, health, [])
+    .flatMap((zone) => zone.nodes)
+    .find((candidate) => candidate.id === machine.node);
+  const state = node?.state.isUp
+    ? `${routeText(node.id, status)}.`
+    : ["Waiting for its node to connect. ", manualLink("troubleshooting#a-node-is-unreachable", "Troubleshooting")];
+  const joined = notice(node?.state.isUp ? "good" : "info", h("strong", {}, `${name} has joined. `), state);
+  return { isOpen: false, content: [joined, nextSteps(session, status, health)] };
+}
+
+/** @param {string} name */
+function waiting(name) {
+  return notice("info", `Waiting for ${name} to join. You can close this dialog.`);
+}
+
+/**
+ * @param {import("./app.js").Session} session
+ * @param {Api.CreatedInvitation} invitation
+ */
+function follow(session, invitation) {
+  const steps = instructions(invitation);
+  const progress = h("div", { class: "stack", role: "status" }, waiting(invitation.name));
+  const dialog = show(`Add ${invitation.name}`, steps, progress);
+  const stop = poll(WATCH_INTERVAL, async () => {
+    try {
+      const { isOpen, content } = await progressOf(session, invitation);
+      steps.hidden = !isOpen;
+      update(progress, content);
+    } catch (error) {
+      update(progress, notice("warn", `The machine's state is unknown. ${messageOf(error)}`));
+    }
+  });
+  dialog.addEventListener("close", stop);
+}
+
+/**
+ * @param {import("./app.js").Session} session
+ * @param {() => Promise<unknown>} changed
+ */
+export function addMachine(session, changed) {
+  const fields = [
+    { name: "name", label: "Name", required: true, hint: "Letters, digits, hyphens, underscores and dots." },
+    { name: "zone", label: "Zone", hint: "The site where it stands. The default is its name." },
+    choices("kind", "Kind", KINDS),
+  ];
+  ask({ title: "Add a machine", fields, action: "Continue" }, async ({ name = "", zone = "", kind }) => {
+    const gateway = kind === "gateway";
+    const request = { name: name.trim(), zone: zone.trim() || undefined, bridgeOnly: kind === "bridge" };
+    follow(session, await act("CreateInvitation", { ...request, gateway, dryRun: gateway }));
+    // The join command must be shown even if the page cannot be redrawn.
+    changed().catch(console.warn);
+  });
+}

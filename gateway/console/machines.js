@@ -1,0 +1,170 @@
+// The machines and open invitations of a cluster with a roster, and their removal.
+
+import { act, mayCall } from "./api.js";
+import { h } from "./dom.js";
+import { moment, shellWord } from "./format.js";
+import { REMOVED, stateLabel } from "./nodes.js";
+import { ask, badge, button, card, copyable, manualLink, notice, say, show, table, withCode } from "./ui.js";
+
+/** @typedef {import("./app.js").Session} Session */
+
+/** @param {Api.NextStep} step */
+function stepContent({ text, commands }) {
+  return [h("p", {}, withCode(text)), commands.length > 0 && copyable(commands.join("\n"), "the commands")];
+}
+
+/**
+ * What is due after machines have joined or were removed, with a link to the staged layout.
+ * @param {Session} session
+ * @param {Api.ClusterStatus} status
+ * @param {Api.ClusterHealth} health
+ */
+export function nextSteps(session, { nodes, nextSteps: steps = [] }, health) {
+  if (!steps.length) return null;
+  const zones = new Set(nodes.flatMap((node) => (node.removed ? [] : ((node.stagedRole ?? node.role)?.zone ?? []))));
+  const offersThree = zones.size >= 3 && (health.redundancy?.replicationFactor ?? 3) < 3;
+  const isStaged = nodes.some((node) => node.stagedRole || node.removed);
+  const review = h(
+    "a",
+    { class: "button main", href: offersThree ? "#/layout?copies=3" : "#/layout" },
+    offersThree ? "Review the layout with 3 copies" : "Review the layout",
+  );
+  return notice(
+    "info",
+    h(
+      "div",
+      { class: "next-steps" },
+      h("strong", {}, steps.length > 1 ? "Next steps" : "Next step"),
+      steps.flatMap(stepContent),
+      isStaged && mayCall(session, "UpdateClusterLayout") && h("div", { class: "row" }, review),
+    ),
+  );
+}
+
+/**
+ * A command that the console cannot run for the user, because the recovery key must never reach a gateway.
+ * @param {string} change what needs the key, as the subject of a sentence
+ * @param {string} command
+ */
+export function recoveryKeyCommand(change, command) {
+  return [
+    h("p", {}, `${change} needs the recovery key, which the console never asks for. Run this on a gateway's machine:`),
+    copyable(command, "the command"),
+  ];
+}
+
+/** @param {string[]} risks */
+function riskNotice(risks) {
+  return (
+    risks.length > 0 &&
+    notice(
+      "bad",
+      h("strong", {}, "It is not safe to remove this machine now."),
+      risks.map((risk) => h("p", {}, withCode(risk))),
+    )
+  );
+}
+
+/** @param {Api.RemovedMachine} removed */
+function reportRemoval({ name, isInvitation, delivery }) {
+  const done = isInvitation ? `Invitation for ${name} cancelled` : `Machine ${name} removed`;
+  if (!delivery.unconfirmed.length) {
+    say(`${done}.`);
+    return;
+  }
+  show(
+    done,
+    notice(
+      "warn",
+      h("p", {}, "These nodes have not confirmed the change. Each learns of it when it next reaches another member."),
+      delivery.unconfirmed.map((node) => h("p", {}, h("strong", {}, node.name), `: ${node.error}`)),
+    ),
+  );
+}
+
+/**
+ * Asks the gateway what a removal would do, and then the user.
+ * @param {string} key of the machine or invitation; a removed machine may share its name with its successor
+ * @param {() => Promise<unknown>} changed
+ */
+async function confirmRemoval(key, changed) {
+  const { name, isInvitation, needsRecoveryKey, risks } = await act("RemoveMachine", { name: key, dryRun: true });
+  const title = isInvitation ? `Cancel the invitation for ${name}` : `Remove ${name}`;
+  if (needsRecoveryKey) {
+    show(title, riskNotice(risks), recoveryKeyCommand("This change", `sudo hayloft remove ${shellWord(name)}`));
+    return;
+  }
+  const force = risks.length > 0;
+  const effect = [
+    "The machine is cut off at once, and can return only as a new machine. Its disks are not erased. ",
+    manualLink("layout#remove-a-machine"),
+  ];
+  const question = isInvitation
+    ? { text: "Its join command stops working.", action: "Cancel invitation", dismiss: "Keep it" }
+    : {
+        text: h("div", { class: "stack" }, riskNotice(risks), h("p", {}, effect)),
+        action: force ? "Remove anyway" : "Remove machine",
+        confirm: name,
+      };
+  ask({ title: `${title}?`, kind: "danger", ...question }, async () => {
+    reportRemoval(await act("RemoveMachine", { name: key, force }));
+    // The removal has succeeded even if the page cannot be redrawn.
+    changed().catch(console.warn);
+  });
+}
+
+/** @param {{node: unknown, gateway: unknown, bridgeOnly: boolean}} parts */
+function kindOf({ node, gateway, bridgeOnly }) {
+  if (!node) return "Gateway";
+  const kind = bridgeOnly ? "Bridge" : "Storage";
+  return gateway ? `${kind} and gateway` : kind;
+}
+
+/** @param {Api.RosterInfo} roster */
+function conversionNotice({ usingSecret }) {
+  const names = usingSecret.map(({ hostname, isGateway }) => `${hostname} (${isGateway ? "gateway" : "node"})`);
+  return notice(
+    "warn",
+    "The cluster secret is still accepted, so machines cannot be invited yet. ",
+    names.length > 0 && `Not in the roster: ${names.join(", ")}. `,
+    manualLink("installation#convert-to-a-roster", "Finish the conversion"),
+  );
+}
+
+/**
+ * @param {Session} session
+ * @param {Api.RosterInfo} roster
+ * @param {() => Promise<unknown>} changed
+ */
+export function machinesCard(session, roster, changed) {
+  const mayRemove = mayCall(session, "RemoveMachine");
+  // `data-key` makes `update` replace a button whose label stays while its invitation changes.
+  /** @type {(text: string, label: string, key: string) => HTMLElement | false} */
+  const removal = (text, label, key) =>
+    mayRemove && button(text, () => confirmRemoval(key, changed), "small", { "aria-label": label, "data-key": key });
+  const machines = roster.machines.map((machine) => {
+    const { name, zone, node, gateway, bridgeOnly, removed, isUp } = machine;
+    return [
+      h("span", { class: "row" }, h("strong", {}, name), gateway === roster.gatewayId && badge("This machine")),
+      stateLabel(removed ? REMOVED : isUp ? { tone: "good", text: "Up" } : { tone: "bad", text: "Down" }),
+      zone,
+      kindOf({ node, gateway, bridgeOnly }),
+      !removed && removal("Remove", `Remove ${name}`, node ?? gateway ?? name),
+    ];
+  });
+  const invitations = roster.invitations.map(({ id, name, zone, gateway, bridgeOnly, expires, expired }) => [
+    h("strong", {}, name),
+    expired
+      ? stateLabel({ tone: "warn", text: "Invitation expired" })
+      : [stateLabel({ tone: "info", text: "Invited" }), h("small", {}, "Expires ", moment(expires))],
+    zone,
+    kindOf({ node: true, gateway, bridgeOnly }),
+    removal("Cancel", `Cancel the invitation for ${name}`, id),
+  ]);
+  return card(
+    "Machines",
+    { text: "The members of the cluster, and the open invitations." },
+    !roster.secretRetired && conversionNotice(roster),
+    table("Machines", ["Machine", "State", "Zone", "Kind", ""], [...machines, ...invitations]),
+  );
+}
