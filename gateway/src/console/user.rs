@@ -116,5 +116,6 @@ pub(super) fn is_own(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
 fn is_cluster_management(path: &str) -> bool {
     let Some(endpoint) = path.strip_prefix("/api/") else { return ["/session", "/traffic"].contains(&path) };
     ["Cluster", "Node", "Worker"].iter().any(|word| endpoint.contains(word))
-        || ["ListEvents", "ListBlockErrors", "GetRoster", "CreateInvitation", "RemoveMachine"].contains(&endpoint)
+        || ["ListEvents", "ListBlockErrors", "GetRoster", "CreateInvitation", "RemoveMachine"]
+            .contains(&endpoint)
 }
