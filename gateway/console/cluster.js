@@ -50,7 +50,7 @@ function explainAdding() {
       ["Install Hayloft on the new machine. ", manualLink("installation#install-the-program", "Install the program")],
       [
         "Give it the cluster secret and the address of a running node, and start it. It then appears on this page, without a role. ",
-        manualLink("installation", "Installation"),
+        manualLink("installation#set-up-with-a-shared-secret", "Start a storage node"),
       ],
       ["Assign its zone and capacity in the ", h("a", { href: "#/layout" }, "layout"), ", and apply the change."],
     ),
@@ -268,7 +268,7 @@ export async function showCluster(place, session) {
     update(
       content,
       warningList(health.warnings ?? []),
-      nextSteps(session, status, health),
+      nextSteps(session, status),
       layoutProgress(history),
       roster?.roster ? machinesCard(session, roster, draw) : null,
       nodeCards({ session, status, health }),

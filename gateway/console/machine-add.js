@@ -73,10 +73,11 @@ function instructions(invitation) {
  * @param {Api.CreatedInvitation} invitation
  * @returns {Promise<{isOpen: boolean, content: import("./ui.js").Content}>}
  */
-async function progressOf(session, { id, name }) {
+async function progressOf(session, { id, name, gateway }) {
   const roster = await read("GetRoster");
   const machine = roster.machines.find((member) => member.name === name && !member.removed);
-  if (!machine) {
+  // A gateway may be invited to a machine that is a member already.
+  if (!machine || (gateway && !machine.gateway)) {
     const listed = roster.invitations.find((open) => open.id === id);
     // An invitation for a gateway has no ID here, because the command line creates it.
     if (!id || (listed && !listed.expired)) return { isOpen: true, content: waiting(name) };
@@ -89,9 +90,12 @@ async function progressOf(session, { id, name }) {
     .find((candidate) => candidate.id === machine.node);
   const state = node?.state.isUp
     ? `${routeText(node.id, status)}.`
-    : ["Waiting for its node to connect. ", manualLink("troubleshooting#a-node-is-unreachable", "Troubleshooting")];
+    : [
+        "Waiting for its node to connect. ",
+        manualLink("troubleshooting#a-node-is-down-or-does-not-join", "Troubleshooting"),
+      ];
   const joined = notice(node?.state.isUp ? "good" : "info", h("strong", {}, `${name} has joined. `), state);
-  return { isOpen: false, content: [joined, nextSteps(session, status, health)] };
+  return { isOpen: false, content: [joined, nextSteps(session, status)] };
 }
 
 /** @param {string} name */

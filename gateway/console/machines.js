@@ -2,7 +2,7 @@
 
 import { act, mayCall } from "./api.js";
 import { h } from "./dom.js";
-import { moment, shellWord } from "./format.js";
+import { count, moment, shellWord } from "./format.js";
 import { REMOVED, stateLabel } from "./nodes.js";
 import { ask, badge, button, card, copyable, manualLink, notice, say, show, table, withCode } from "./ui.js";
 
@@ -17,18 +17,20 @@ function stepContent({ text, commands }) {
  * What is due after machines have joined or were removed, with a link to the staged layout.
  * @param {Session} session
  * @param {Api.ClusterStatus} status
- * @param {Api.ClusterHealth} health
  */
-export function nextSteps(session, { nodes, nextSteps: steps = [] }, health) {
+export function nextSteps(session, { nextSteps: steps = [] }) {
   if (!steps.length) return null;
-  const zones = new Set(nodes.flatMap((node) => (node.removed ? [] : ((node.stagedRole ?? node.role)?.zone ?? []))));
-  const offersThree = zones.size >= 3 && (health.redundancy?.replicationFactor ?? 3) < 3;
-  const isStaged = nodes.some((node) => node.stagedRole || node.removed);
-  const review = h(
-    "a",
-    { class: "button main", href: offersThree ? "#/layout?copies=3" : "#/layout" },
-    offersThree ? "Review the layout with 3 copies" : "Review the layout",
-  );
+  // The link proposes the replication factor that the gateway recommends for the command line.
+  const commands = steps.flatMap((step) => step.commands).join("\n");
+  const copies = Number(/^hayloft layout apply --copies (\d+)$/m.exec(commands)?.[1]);
+  const review =
+    copies > 0 &&
+    mayCall(session, "UpdateClusterLayout") &&
+    h(
+      "a",
+      { class: "button main", href: `#/layout?copies=${copies}` },
+      `Review the layout with ${count(copies, "copy", "copies")}`,
+    );
   return notice(
     "info",
     h(
@@ -36,7 +38,7 @@ export function nextSteps(session, { nodes, nextSteps: steps = [] }, health) {
       { class: "next-steps" },
       h("strong", {}, steps.length > 1 ? "Next steps" : "Next step"),
       steps.flatMap(stepContent),
-      isStaged && mayCall(session, "UpdateClusterLayout") && h("div", { class: "row" }, review),
+      review && h("div", { class: "row" }, review),
     ),
   );
 }
