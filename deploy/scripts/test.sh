@@ -77,6 +77,10 @@ client_tools() {
     for tool in rclone s3cmd restic pebble npm; do
         command -v $tool >/dev/null || missing+=("$tool")
     done
+    # The routers of the tests with several homes. Installing nftables enables no firewall.
+    for tool in nft:nftables conntrack:conntrack ip:iproute2; do
+        PATH=$PATH:/usr/sbin command -v ${tool%:*} >/dev/null || missing+=("${tool#*:}")
+    done
     command -v chromium-headless-shell chromium >/dev/null || missing+=(chromium-headless-shell)
     if [ ${#missing[@]} -gt 0 ]; then
         if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then

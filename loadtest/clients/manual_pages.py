@@ -6,6 +6,7 @@ Markers are HTML comments on lines of their own, so readers don't see them:
     <!-- not run: REASON -->    directly before a shell block that cannot run in the sandbox
 
 Every other `sh` block is run. The latest block in another language is the file `$BLOCK` for later markers.
+A command whose comment begins with `on MACHINE` is typed at that machine's terminal (`manual/terminal.py`).
 """
 
 import pathlib
@@ -23,6 +24,8 @@ ELEMENT = re.compile(
     r"^(?P<indent> *)(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<code>.*?)^ *(?P=fence) *$|<!--(?P<comment>.*?)-->",
     re.MULTILINE | re.DOTALL,
 )
+
+ON_MACHINE = re.compile(r"\s# on (\w+)\b[^\n]*\n\Z")
 
 
 class PageError(Exception):
@@ -97,9 +100,20 @@ def script(name: str, page: str) -> str:
         elif not block.not_run:
             for number, command in commands(block):
                 lines.append(f"echo == ${{SECONDS}}s {shlex.quote(f'{name}:{number}: {command.strip()}')}")
+                if machine := ON_MACHINE.search(command):
+                    command = f"typed {machine[1]} {shlex.quote(command[: machine.start()])}\n"
                 # `set -e` alone ignores a failure on the left of `&&`.
                 lines.append(command + "(exit $?)")
     return "\n".join(lines) + "\n"
+
+
+def section(page: str, heading: str) -> str:
+    """The text from this heading to the next one of any level. Earlier lines are left empty, to keep the line numbers."""
+    outline = ELEMENT.sub(lambda match: re.sub(r".", " ", match[0]), page)
+    found = re.search(rf"(?ms)^#+ {re.escape(heading)}$.*?(?=^#|\Z)", outline)
+    if not found:
+        raise PageError(f"the page has no heading {heading!r}")
+    return "\n" * page.count("\n", 0, found.start()) + page[found.start() : found.end()]
 
 
 def hayloft_calls(command: str) -> Iterator[list[str]]:

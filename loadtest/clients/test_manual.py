@@ -1,7 +1,7 @@
 """Runs the manual's commands as its pages print them, so that they cannot drift from the product.
 
 Each page runs from top to bottom in a sandbox of its own (`manual/sandbox.py`), and every command must exit with 0.
-`manual_pages.py` describes the markers that pages use, and `manual/fixtures.sh` has the functions that markers call.
+`manual_pages.py` describes the markers that pages use, and `manual/*.sh` have the functions that markers call.
 """
 
 import functools
@@ -11,20 +11,17 @@ import pathlib
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable
 
 import manual_pages
 import pytest
 from conftest import BIN, ROOT
-from manual.sandbox import UNSHARE
+from manual import run
 from manual_pages import PageError
 
 DOCS = ROOT / "deploy/docs"
-SUPPORT = pathlib.Path(__file__).resolve().parent / "manual"
 PAGES = [ROOT / "README.md", *sorted(DOCS.glob("*.md"))]
 REFERENCES = sorted(DOCS.glob("reference/*.md"))
-OPTIONAL_TOOLS = ["nginx", "caddy"]
 
 Sandbox = Callable[[str], subprocess.CompletedProcess[str]]
 
@@ -42,37 +39,9 @@ def has_commands_to_run(page: pathlib.Path) -> bool:
 
 @pytest.fixture
 def sandbox(tmp_path: pathlib.Path) -> Sandbox:
-    probe = subprocess.run([*UNSHARE, "true"], capture_output=True, text=True)
-    if probe.returncode != 0:
-        pytest.skip(f"the sandbox needs user namespaces: {probe.stderr}")
-    tools = [path for tool in ["rclone", "restic", *OPTIONAL_TOOLS] if (path := shutil.which(tool))]
-    directories = [str(BIN.resolve()), "/usr/bin", "/bin", "/usr/sbin", "/sbin", *map(os.path.dirname, tools)]
-    environment = {
-        "PATH": ":".join(directories),
-        "HOME": "/root",
-        "PYTHON": sys.executable,
-        "REPOSITORY": str(ROOT),
-        "AWS_EC2_METADATA_DISABLED": "true",
-        "AWS_LC_SYS_NO_JITTER_ENTROPY": "1",
-    }
-    (tmp_path / "root").mkdir()
-
-    def run(script: str) -> subprocess.CompletedProcess[str]:
-        (tmp_path / "page.sh").write_text((SUPPORT / "fixtures.sh").read_text() + script)
-        shared = [ROOT, sys.prefix, sys.base_prefix, *directories]
-        # `timeout` rather than Python's, so that a page that hangs still shows how far it got.
-        command = ["timeout", "-s", "KILL", "300", sys.executable, SUPPORT / "sandbox.py", tmp_path / "root"]
-        return subprocess.run(
-            [*command, tmp_path / "page.sh", *shared],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            errors="replace",
-        )
-
-    return run
+    if reason := run.obstacle():
+        pytest.skip(reason)
+    return lambda script: run.run(script, BIN, tmp_path)
 
 
 def assert_succeeds(result: subprocess.CompletedProcess[str]) -> None:
@@ -130,8 +99,8 @@ def usage_errors(page: str) -> list[str]:
             errors.append(f"{' '.join(call)}: {parse(*call).stderr}")
         elif call in complete and (missing := missing_arguments(call)):
             errors.append(f"{' '.join(call)}: lacks {missing}")
-        elif call[1:3] == ["layout", "apply"] and "--version" not in call:
-            errors.append(f"{' '.join(call)}: applies nothing without --version")
+        elif call[1:3] == ["layout", "apply"] and not {"--version", "--copies"} & set(call):
+            errors.append(f"{' '.join(call)}: applies nothing without --version or --copies")
     return errors
 
 
@@ -194,7 +163,7 @@ def test_a_wrong_command_is_found_without_running_it(command: str) -> None:
     assert len(usage_errors(f"<!-- not run: example -->\n```sh\n{command}\n```\n")) == 1
 
 
-@pytest.mark.parametrize("command", ["false", "false && true", "false | cat", "x=$(false)", "false; true"])
+@pytest.mark.parametrize("command", ["false", "false && true", "false | cat", "x=$(false)", "false; true", "false | cat  # on paris"])
 def test_a_failing_command_fails_its_page(command: str, sandbox: Sandbox) -> None:
     result = sandbox(manual_pages.script("page", f"```sh\necho first\n{command}\necho last\n```\n"))
     assert result.returncode == 1

@@ -1,5 +1,6 @@
 # Sourced before each page of the manual runs in the sandbox. The functions are for the pages' `test:` markers.
-# The sandbox is the machine "paris". Other machines are storage nodes on loopback with host names of their own.
+# The sandbox is the machine "paris". Other machines are storage nodes on loopback with host names of their own,
+# or have networks of their own (homes.sh).
 set -Eeuo pipefail
 BLOCK=/run/block
 # By default a layout change waits a minute for a dead node, and a node that lost its metadata waits two before it refills.
@@ -22,7 +23,7 @@ program() {
 program sudo '[ "$1" = -u ] && shift 2; exec env "$@"'
 program systemctl "exec '$PYTHON' '$REPOSITORY/loadtest/clients/manual/systemctl.py' \"\$@\""
 program aws "exec '$PYTHON' -m awscli \"\$@\""
-program ssh '[ "$1" = paris ] && shift && exec "$@"'
+program ssh "exec '$PYTHON' '$REPOSITORY/loadtest/clients/manual/ssh.py' \"\$@\""
 
 # Repeats a command until it succeeds.
 eventually() {
@@ -49,7 +50,11 @@ package() {
     for file in /run/*.pid; do
         [ ! -e "$file" ] || power_off "$(basename "$file" .pid)"
     done
-    rm -rf /etc/hayloft /var/lib/hayloft /var/lib/machines
+    rm -rf /var/lib/machines
+    unpack
+}
+unpack() {
+    rm -rf /etc/hayloft/* /var/lib/hayloft /var/lib/hayloft-gateway
     mkdir -p /etc/hayloft /var/lib/hayloft
     cp "$REPOSITORY"/deploy/package/{storage,gateway}.toml /etc/hayloft/
     (umask 077; for file in rpc_secret admin_token; do openssl rand -hex 32 >/etc/hayloft/$file; done)
@@ -109,10 +114,13 @@ cluster() {
     # In the background, because a gateway waits ten seconds for a layout before it reports that it is ready.
     systemctl start hayloft-storage hayloft-gateway &
     local starting=$!
-    export AWS_ENDPOINT_URL=http://127.0.0.1:3900 AWS_DEFAULT_REGION=hayloft
     machines "$@"
     hayloft layout init --nodes $(($# + 1)) --capacity 1T >/dev/null
     wait $starting
+    photos
+}
+photos() {
+    export AWS_ENDPOINT_URL=http://127.0.0.1:3900 AWS_DEFAULT_REGION=hayloft
     healthy
     hayloft key create laptop --allow-create-bucket >/dev/null
     use_key laptop

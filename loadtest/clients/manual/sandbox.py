@@ -17,8 +17,8 @@ import sys
 
 UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
 SYSTEM = ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys", "/etc/alternatives", "/etc/ld.so.cache", "/etc/ssl"]
-DEVICES = ["/dev/null", "/dev/urandom", "/dev/zero"]
-DIRECTORIES = ["etc", "mnt", "proc", "root", "run", "tmp", "var/lib", "var/log"]
+DEVICES = ["/dev/null", "/dev/tty", "/dev/urandom", "/dev/zero"]
+DIRECTORIES = ["dev/pts", "etc/hayloft", "mnt", "proc", "root", "run", "tmp", "var/lib", "var/log"]
 FILES = {
     # A user namespace maps one user, so `hayloft` is another name for root. File permissions are therefore not tested.
     "etc/passwd": "root:x:0:0::/root:/bin/bash\nhayloft:x:0:0::/var/lib/hayloft:/bin/false\n",
@@ -60,6 +60,8 @@ def enter(root: pathlib.Path, shared: list[str]) -> None:
     for path in sorted(map(pathlib.Path, {*SYSTEM, *DEVICES, *shared})):
         if path.exists():
             share(root, path)
+    mount("-t", "devpts", "-o", "newinstance,ptmxmode=666", "terminals", root / "dev/pts")
+    (root / "dev/ptmx").symlink_to("pts/ptmx")
     (root / "dev/fd").symlink_to("/proc/self/fd")
     for number, name in enumerate(["stdin", "stdout", "stderr"]):
         (root / "dev" / name).symlink_to(f"/proc/self/fd/{number}")

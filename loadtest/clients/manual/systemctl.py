@@ -11,10 +11,13 @@ import time
 
 UNITS = pathlib.Path(__file__).resolve().parents[3] / "deploy/systemd"
 
+# All machines share /run and /var/log.
+PREFIX = "" if socket.gethostname() == "paris" else f"{socket.gethostname()}."
+
 
 def running(unit: str) -> int | None:
     try:
-        pid = int(pathlib.Path(f"/run/{unit}.pid").read_text())
+        pid = int(pathlib.Path(f"/run/{PREFIX}{unit}.pid").read_text())
         state = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except (FileNotFoundError, ProcessLookupError):
         return None
@@ -26,13 +29,18 @@ def start(unit: str) -> None:
         return
     (command,) = re.findall(r"(?m)^ExecStart=(.*)$", (UNITS / f"{unit}.service").read_text())
     address = f"/run/{unit}.{os.getpid()}.notify"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices, open(f"/var/log/{unit}.log", "ab") as log:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices, open(f"/var/log/{PREFIX}{unit}.log", "ab") as log:
         notices.bind(address)
         notices.settimeout(0.1)
         # Like a service, the daemon does not inherit the variables of the operator's shell.
         environment = {name: os.environ[name] for name in ("PATH", "AWS_LC_SYS_NO_JITTER_ENTROPY")}
-        daemon = subprocess.Popen(command.split(), env={**environment, "NOTIFY_SOCKET": address}, stdout=log, stderr=log)
-        pathlib.Path(f"/run/{unit}.pid").write_text(str(daemon.pid))
+        environment["NOTIFY_SOCKET"] = address
+        if (settings := pathlib.Path(f"/run/{unit}.env")).exists():
+            environment.update(line.split("=", 1) for line in settings.read_text().splitlines())
+        daemon = subprocess.Popen(
+            command.split(), env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+        )
+        pathlib.Path(f"/run/{PREFIX}{unit}.pid").write_text(str(daemon.pid))
         while daemon.poll() is None:
             try:
                 if b"READY=1" in notices.recv(4096):
