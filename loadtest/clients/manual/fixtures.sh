@@ -54,7 +54,7 @@ package() {
     unpack
 }
 unpack() {
-    rm -rf /etc/hayloft/* /var/lib/hayloft /var/lib/hayloft-gateway
+    rm -rf /etc/hayloft/* /var/lib/hayloft*
     mkdir -p /etc/hayloft /var/lib/hayloft
     cp "$REPOSITORY"/deploy/package/{storage,gateway}.toml /etc/hayloft/
     (umask 077; for file in rpc_secret admin_token; do openssl rand -hex 32 >/etc/hayloft/$file; done)

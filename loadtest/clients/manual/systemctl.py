@@ -62,6 +62,12 @@ def main() -> None:
         case ["enable", "--now", *units] | ["start", *units]:
             for unit in units:
                 start(unit)
+        case ["enable", unit]:
+            pathlib.Path(f"/var/lib/{unit}.enabled").touch()
+        case ["is-enabled", "--quiet", unit]:
+            sys.exit(not pathlib.Path(f"/var/lib/{unit}.enabled").exists())
+        case ["is-active", "--quiet", unit]:
+            sys.exit(not running(unit))
         case ["stop", unit]:
             stop(unit)
         case ["restart", unit]:
