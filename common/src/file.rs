@@ -24,6 +24,15 @@ pub fn read_range(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 
 /// Writes a file with mode 0600, whole or not at all even if the power fails. An existing file is replaced.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
+    replace_with(path, content, |_| Ok(()))
+}
+
+/// As [`replace_private`]. `prepare` can change the owner or the mode before the file gets its name.
+pub fn replace_with(
+    path: &Path,
+    content: &[u8],
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
     let draft = path.with_added_extension("new");
     // A draft that a crash left behind may have another mode.
     if let Err(error) = std::fs::remove_file(&draft)
@@ -32,6 +41,7 @@ pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
         return Err(error);
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
+    prepare(&file)?;
     file.write_all(content)?;
     file.sync_all()?;
     std::fs::rename(&draft, path)?;

@@ -4,12 +4,11 @@
 //! [`Files::keep`], so that a refused token leaves nothing behind.
 
 use super::paths::Paths;
+use hayloft_common::file::replace_with;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{
-    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown,
-};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown};
 use std::path::{Path, PathBuf};
 
 /// The user and group of the systemd units.
@@ -210,19 +209,10 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
 
 /// The owner is set before the file gets its name, so that no crash leaves a file that the services cannot read.
 fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
-    let draft = path.with_added_extension("new");
-    if let Err(error) = fs::remove_file(&draft)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
-    fchown(&file, uid, gid)?;
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    sync_parent(path)
+    replace_with(path, content, |file| {
+        fchown(file, uid, gid)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {

@@ -3,12 +3,13 @@
 use super::certificate::{Certificate, Record};
 use super::error::AcmeError;
 use hayloft_common::env::Env;
+use hayloft_common::file::replace_private;
 use instant_acme::Key;
 use rustix::fs::Access;
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
@@ -90,16 +91,5 @@ fn check_writable(dir: &Path) -> io::Result<()> {
 
 fn replace(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let draft = path.with_extension("new");
-    // A leftover draft may have another mode.
-    if let Err(error) = fs::remove_file(&draft)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&draft, path)?;
-    fs::OpenOptions::new().read(true).open(dir)?.sync_all()
+    replace_private(path, bytes)
 }
