@@ -187,12 +187,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
     let me = PeerInfo {
         id,
-        // Peers would dial their own machine. Only a cluster with a secret may have members that know no other way.
-        addresses: if trust.secret().is_none() && preflight::is_wildcard(&address) {
-            Vec::new()
-        } else {
-            vec![address]
-        },
+        addresses: announced_addresses(address, &trust),
         hostname: parts.hostname,
         program: env!("CARGO_PKG_VERSION").into(),
         incarnation,
@@ -239,6 +234,11 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
+}
+
+/// Peers that dial a wildcard address reach their own machine. Only clusters with a secret rely on that.
+fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
+    if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
 }
 
 /// Starts everything the node does by itself.

@@ -193,7 +193,8 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     let plan: RemovedMachine = read(Endpoint::RemoveMachine, &json)?;
     let name = shown(&plan.name);
     let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &shown(risk) + "\n");
-    if !risks.is_empty() && !(options.force && options.yes) {
+    let is_confirmed = options.force && options.yes;
+    if !risks.is_empty() && !is_confirmed {
         return Ok(Report {
             json,
             text: format!("Removing {name} now is not safe:\n{risks}"),

@@ -94,7 +94,7 @@ impl Admin {
             match result {
                 Ok(()) => delivery.confirmed.push(id),
                 Err(error) => {
-                    delivery.unconfirmed.push(UnconfirmedNode { id, name: self.name_of(id), error })
+                    delivery.unconfirmed.push(UnconfirmedNode { id, name: self.name_of(id), error });
                 }
             }
         }
