@@ -10,12 +10,12 @@ use crate::body::Command;
 use crate::connections::Shared;
 use crate::error::Refusal;
 use crate::gate::Gate;
-use crate::greet;
+use crate::greet::{self, GreetError};
 use crate::hello::{Kind, Member};
 use crate::join::{self, JOIN_TIMEOUT};
 use crate::limits::Limits;
 use crate::preamble::{self, Purpose};
-use crate::secure::{Secure, Way};
+use crate::secure::{Secure, SecureError, Way};
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, TaskHandle};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -134,6 +134,10 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     drop(greeting);
     let greeted = match greeted {
         Ok(greeted) => greeted,
+        // Normal where homes use the same private addresses. The peer reports it if no other route works.
+        Err(error @ GreetError::Secure(SecureError::NotExpected)) => {
+            return tracing::debug!(from, %error, "a handshake failed");
+        }
         Err(error) => return failed(&error),
     };
     if greeted.agreed.kind == Kind::Bulk {

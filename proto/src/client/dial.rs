@@ -91,13 +91,21 @@ impl Inner {
         })
     }
 
-    /// A connection with fewer hops than one through `bridge`.
+    /// A connection with fewer hops than one through `bridge`. A bridge on this machine is no hop.
     pub(super) async fn connect_shorter(&self, peer: &Peer, kind: Kind, bridge: NodeId) -> Option<Connected> {
-        match self.connect_direct(peer, kind).await {
-            Ok(connected) => Some(connected),
-            Err(_) if bridge == self.secure.local_id() => None,
-            Err(_) => self.connect_reversed(peer, kind).await.ok(),
+        if let Ok(connected) = self.connect_direct(peer, kind).await {
+            return Some(connected);
         }
+        if bridge == self.secure.local_id() {
+            return None;
+        }
+        if let Ok(connected) = self.connect_reversed(peer, kind).await {
+            return Some(connected);
+        }
+        let mut beside = self.candidates(peer);
+        beside.retain(|candidate| matches!(candidate.endpoint, Endpoint::LocalSocket(_)));
+        let candidate = beside.first().filter(|_| beside.iter().all(|candidate| candidate.id != bridge))?;
+        self.connect_via(candidate, peer, kind).await.ok()
     }
 
     /// Tries a peer's socket on this machine, if it has one, then its addresses, each some time after the one before; the

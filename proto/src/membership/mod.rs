@@ -378,10 +378,15 @@ impl Membership {
         }
     }
 
-    /// What a node tells of itself, then what is configured.
+    /// What a node tells of itself, then what is configured. A node in another home may have this node's private address.
     fn addresses(&self, node: NodeId, told: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
-        told.iter().cloned().chain(configured.filter(|addr| !told.contains(addr))).collect()
+        let own = self.me.as_ref().map(|me| me.lock().info.addresses.clone()).unwrap_or_default();
+        told.iter()
+            .filter(|addr| !own.contains(addr))
+            .cloned()
+            .chain(configured.filter(|addr| !told.contains(addr)))
+            .collect()
     }
 
     fn take_progress(&self, told: &Acks) {

@@ -63,6 +63,8 @@ pub enum SecureError {
     WrongPeer { expected: NodeId, found: NodeId },
     #[error("TLS handshake failed: {0}; is there a Hayloft node of this cluster at that address?")]
     Handshake(#[from] std::io::Error),
+    #[error("the peer dialled this address for another node")]
+    NotExpected,
     #[error("cannot set up TLS: {0}")]
     Setup(#[from] rustls::Error),
     #[error("the peer presented no certificate")]

@@ -19,8 +19,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{AlertDescription, ConnectionCommon, Error, SignatureScheme};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig};
-use rustls::{ConnectionCommon, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use std::sync::{Arc, OnceLock};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -104,7 +104,13 @@ impl Secure for TlsSecure {
     }
 
     async fn server(&self, stream: BoxStream, way: Way) -> Result<Secured, SecureError> {
-        let mut stream = self.acceptor.accept(stream).await?;
+        let mut stream = self.acceptor.accept(stream).await.map_err(|error| {
+            // What `KeyVerifier` makes a client send.
+            match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+                Some(Error::AlertReceived(AlertDescription::AccessDenied)) => SecureError::NotExpected,
+                _ => error.into(),
+            }
+        })?;
         let (peer, binding) = settle(stream.get_mut().1, way)?;
         let stream: BoxStream = match way {
             Way::Network => Box::new(stream),
