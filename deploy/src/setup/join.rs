@@ -185,10 +185,7 @@ async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let client = Client::new(&local_api::url(bind), None, None)?;
     let is_connected = async || {
         let (status, state) = client.health().await?;
-        anyhow::ensure!(
-            status.is_success() && !["alone", "isolated"].iter().any(|word| state.starts_with(word)),
-            state
-        );
+        anyhow::ensure!(status.is_success() && !state.starts_with("alone:"), state);
         Ok(())
     };
     if let Err(error) = local_api::retry(CONTACT_TIMEOUT, is_connected).await {

@@ -1,6 +1,5 @@
 //! This machine's addresses and ports, and the test of whether the cluster can connect to it.
 
-use super::options::MachineOptions;
 use hayloft_common::config::is_host_port;
 use hayloft_common::env::Env;
 use hayloft_proto::join::Probe;
@@ -12,8 +11,6 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 pub(super) const DEFAULT_RPC_PORT: u16 = 3901;
-/// The storage unit may not listen below it.
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 /// The registrar sends the nonce before its reply, so the nonce is normally there already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// For one connection, so that a silent one from somebody else does not hide the probe.
@@ -49,36 +46,18 @@ impl FromStr for Address {
 }
 
 impl Address {
+    /// Its port, if the storage unit may listen on it.
+    pub(super) fn unprivileged_port(&self) -> Option<u16> {
+        self.port.filter(|port| *port >= 1024)
+    }
+
     pub(super) fn with_default_port(&self, port: u16) -> String {
         format!("{}:{}", self.host, self.port.unwrap_or(port))
     }
 }
 
-/// Where the daemons of a new machine listen.
-#[derive(Clone, Copy)]
-pub(super) struct Ports {
-    pub(super) rpc: SocketAddr,
-    pub(super) metrics: SocketAddr,
-    pub(super) s3: SocketAddr,
-    pub(super) admin: SocketAddr,
-}
-
-impl Ports {
-    pub(super) fn new(options: &MachineOptions) -> Self {
-        let ip = options.bind.unwrap_or_else(all_interfaces);
-        let forwarded = options.address.as_ref().and_then(|address| address.port);
-        let rpc = options.rpc_port.or(forwarded.filter(|port| *port >= FIRST_UNPRIVILEGED_PORT));
-        Self {
-            rpc: (ip, rpc.unwrap_or(DEFAULT_RPC_PORT)).into(),
-            metrics: (Ipv4Addr::LOCALHOST, options.metrics_port).into(),
-            s3: (ip, options.s3_port).into(),
-            admin: (Ipv4Addr::LOCALHOST, options.admin_port).into(),
-        }
-    }
-}
-
 /// `::` if this machine has IPv6 sockets and they also accept IPv4.
-fn all_interfaces() -> IpAddr {
+pub(super) fn all_interfaces() -> IpAddr {
     let is_dual_stack =
         std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.starts_with(b"0"));
     if is_dual_stack { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }

@@ -1,13 +1,13 @@
 //! The command lines of `init`, `join` and `recover`.
 
 use super::names;
-use super::network::Address;
+use super::network::{self, Address, DEFAULT_RPC_PORT};
 use clap::{Args, value_parser};
 use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_size;
 use hayloft_common::id::ClusterId;
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 /// What all three commands need to know about this machine.
@@ -43,6 +43,29 @@ pub(super) struct MachineOptions {
     /// Port for the storage node's health and metrics, on 127.0.0.1
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3905)]
     pub(super) metrics_port: u16,
+}
+
+/// Where the daemons of a new machine listen.
+#[derive(Clone, Copy)]
+pub(super) struct Ports {
+    pub(super) rpc: SocketAddr,
+    pub(super) metrics: SocketAddr,
+    pub(super) s3: SocketAddr,
+    pub(super) admin: SocketAddr,
+}
+
+impl Ports {
+    pub(super) fn new(options: &MachineOptions) -> Self {
+        let ip = options.bind.unwrap_or_else(network::all_interfaces);
+        let forwarded = options.address.as_ref().and_then(Address::unprivileged_port);
+        let rpc = options.rpc_port.or(forwarded);
+        Self {
+            rpc: (ip, rpc.unwrap_or(DEFAULT_RPC_PORT)).into(),
+            metrics: (Ipv4Addr::LOCALHOST, options.metrics_port).into(),
+            s3: (ip, options.s3_port).into(),
+            admin: (Ipv4Addr::LOCALHOST, options.admin_port).into(),
+        }
+    }
 }
 
 /// Options of `hayloft init`.
