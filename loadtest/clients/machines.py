@@ -1,0 +1,133 @@
+"""Machines on loopback that are set up as people do it, with `hayloft init`, `invite` and `join`, each below its own prefix."""
+
+import json
+import os
+import pathlib
+import subprocess
+import time
+from typing import Any
+
+import boto3
+from botocore.config import Config
+from conftest import BIN
+from ports import free_port
+
+Word = str | int | pathlib.Path
+Result = subprocess.CompletedProcess[str]
+# A variable of the developer's shell must not choose the cluster or its keys.
+ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("HAYLOFT_")}
+
+
+def hayloft(*words: Word, env: dict[str, str] | None = None) -> Result:
+    """Runs the program without a terminal."""
+    command = [str(word) for word in (BIN / "hayloft", *words)]
+    env = {**ENVIRONMENT, **(env or {})}
+    return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, env=env, timeout=120)
+
+
+def parsed(result: Result) -> Any:
+    """The JSON of a command that must succeed."""
+    assert result.returncode == 0, f"{result.args}\n{result.stdout}\n{result.stderr}"
+    return json.loads(result.stdout)
+
+
+class Machine:
+    """One machine, named after its directory. Call `stop` when it is no longer needed."""
+
+    def __init__(self, directory: pathlib.Path) -> None:
+        self.dir, self.name = directory, directory.name
+        self.rpc_port, self.s3_port, self.admin_port, self.metrics_port = (free_port() for _ in range(4))
+        self.recovery_key = directory.with_name(f"{self.name}.recovery-key")
+        self.daemons: dict[str, subprocess.Popen[bytes]] = {}
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.rpc_port}"
+
+    @property
+    def admin_url(self) -> str:
+        return f"http://127.0.0.1:{self.admin_port}"
+
+    @property
+    def s3_url(self) -> str:
+        return f"http://127.0.0.1:{self.s3_port}"
+
+    @property
+    def admin_token(self) -> str:
+        return (self.dir / "etc/hayloft/admin_token").read_text()
+
+    def config(self, daemon: str) -> pathlib.Path:
+        return self.dir / f"etc/hayloft/{daemon}.toml"
+
+    def options(self) -> list[Word]:
+        """What keeps this machine apart from the others on this host."""
+        return [
+            *("--prefix", self.dir, "--bind", "127.0.0.1", "--rpc-port", self.rpc_port, "--s3-port", self.s3_port),
+            *("--admin-port", self.admin_port, "--metrics-port", self.metrics_port),
+        ]
+
+    def init_command(self) -> list[Word]:
+        return ["init", "--name", self.name, "--address", self.address, "--recovery-key-file", self.recovery_key, *self.options()]
+
+    def init(self, *words: Word) -> Any:
+        """Creates a cluster and starts it."""
+        parsed(hayloft(*self.init_command(), "--json", *words))
+        self.start()
+        outcome = parsed(hayloft("init", "--prefix", self.dir, "--json"))
+        assert outcome["layoutApplied"], outcome
+        return outcome
+
+    def invite(self, name: str, *words: Word) -> str:
+        """Returns the token."""
+        key = ["--recovery-key-file", self.recovery_key] if "--gateway" in words else []
+        return self.ctl("invite", name, *words, *key)["token"]
+
+    def join(self, token: str, *words: Word) -> Any:
+        """Joins, and starts the daemons."""
+        outcome = parsed(hayloft("join", token, *self.options(), "--json", *words))
+        self.start()
+        return outcome
+
+    def start(self) -> None:
+        """Starts the configured daemons that do not run, and waits until they are up."""
+        for daemon in ["storage", "gateway"]:
+            if daemon in self.daemons or not self.config(daemon).exists():
+                continue
+            log = self.dir.with_name(f"{self.name}.{daemon}.log")
+            log.touch()
+            starts = log.read_text().count(" is up")
+            with log.open("ab") as output:
+                command = [BIN / "hayloft", daemon, "--config", self.config(daemon)]
+                self.daemons[daemon] = process = subprocess.Popen(command, stdout=output, stderr=output, env=ENVIRONMENT)
+            end = time.monotonic() + 60
+            while log.read_text().count(" is up") == starts:
+                assert process.poll() is None and time.monotonic() < end, log.read_text()[-3000:]
+                time.sleep(0.05)
+
+    def stop(self) -> None:
+        """Kills the daemons."""
+        while self.daemons:
+            _, process = self.daemons.popitem()
+            process.kill()
+            process.wait()
+
+    def run(self, *words: Word) -> Result:
+        """Runs a command against this machine's gateway."""
+        return hayloft("--admin-url", self.admin_url, "--admin-token-file", self.dir / "etc/hayloft/admin_token", *words)
+
+    def ctl(self, *words: Word) -> Any:
+        return parsed(self.run("--json", *words))
+
+    def nodes_up(self) -> int:
+        return sum(node["isUp"] for node in self.ctl("status")["nodes"])
+
+    def s3(self, key: dict[str, Any]) -> Any:
+        """A client of this machine's gateway; `key` is the JSON of `hayloft key create`."""
+        return boto3.client(
+            "s3",
+            endpoint_url=self.s3_url,
+            region_name="hayloft",
+            aws_access_key_id=key["accessKeyId"],
+            aws_secret_access_key=key["secretAccessKey"],
+            config=Config(s3={"addressing_style": "path"}),
+        )
