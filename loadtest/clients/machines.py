@@ -1,4 +1,4 @@
-"""Machines on loopback that are set up as people do it, with `hayloft init`, `invite` and `join`, each below its own prefix."""
+"""Machines on loopback that are set up with `hayloft init`, `invite` and `join`, each below its own prefix."""
 
 import json
 import os
@@ -67,7 +67,8 @@ class Machine:
         ]
 
     def init_command(self) -> list[Word]:
-        return ["init", "--name", self.name, "--address", self.address, "--recovery-key-file", self.recovery_key, *self.options()]
+        key: list[Word] = ["--recovery-key-file", self.recovery_key]
+        return ["init", "--name", self.name, "--address", self.address, *key, *self.options()]
 
     def init(self, *words: Word) -> Any:
         """Creates a cluster and starts it."""

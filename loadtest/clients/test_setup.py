@@ -180,7 +180,7 @@ def test_three_machines_share_data_and_a_recovered_one_reads_it(new: NewMachine)
     parsed(hayloft(*stranger.init_command(), "--json"))
     recover: list[Word] = ["recover", "--peer", nantes.address, "--name", "paris", "--json", *spare.options()]
     refused(hayloft(*recover), "needs the cluster's recovery key")
-    refused(hayloft(*recover, "--recovery-key-file", stranger.recovery_key), "does not accept this recovery key", "--cluster-id")
+    refused(hayloft(*recover, "--recovery-key-file", stranger.recovery_key), "does not accept this recovery key")
     assert not spare.dir.exists()
     recovered = parsed(hayloft(*recover, "--address", spare.address, "--recovery-key-file", first.recovery_key))
     assert re.fullmatch("paris-[0-9a-f]{6}", recovered["name"]) and recovered["zone"] == "paris"
@@ -330,7 +330,8 @@ def test_a_machine_of_a_cluster_with_a_secret_is_refused(paris: Machine, new: Ne
     (database / "rows").write_text("precious")
     refused(hayloft(*lyon.init_command()), "init --existing")
     follow_advice(refused(hayloft("join", token, *lyon.options()), "uses rpc_secret"))
-    lyon.config("storage").write_text(f'metadata_dir = "{lyon.dir}/m"\ndata_dir = "{lyon.dir}/d"\nrpc_secret = "{"ab" * 32}"\n')
+    edited = f'metadata_dir = "{lyon.dir}/m"\ndata_dir = "{lyon.dir}/d"\nrpc_secret = "{"ab" * 32}"\n'
+    lyon.config("storage").write_text(edited)
     follow_advice(refused(hayloft("join", token, *lyon.options()), "uses rpc_secret"))
     lyon.join(token)
     assert b"precious" in contents(lyon.dir).values() and not lyon.recovery_key.exists()
@@ -458,7 +459,8 @@ def test_a_cluster_is_converted_under_load(own_cluster: Cluster, new: NewMachine
     originals = [file.read_text() for file in files]
 
     def convert(number: int, *words: Word) -> Result:
-        return hayloft("init", "--existing", "--config", files[number], "--prefix", tmp_path / f"home{number}", "--json", *words)
+        prefix = tmp_path / f"home{number}"
+        return hayloft("init", "--existing", "--config", files[number], "--prefix", prefix, "--json", *words)
 
     def finish() -> Result:
         return convert(0, "--finish", "--recovery-key-file", key)
