@@ -188,6 +188,7 @@ def test_three_machines_share_data_and_a_recovered_one_reads_it(new: NewMachine)
     wait_for(lambda: spare.nodes_up() == 3)
     assert fetch(spare, key) == body and spare.ctl("status")["layoutVersion"] == 2
     assert not parsed(hayloft(*recover))["changed"]
+    refused(hayloft(*recover, "--recovery-key-file", stranger.recovery_key), "recovery key of another cluster")
     spare.ctl(*shlex.split(recovered["nextCommands"][1])[1:])
     assert [role["id"] for role in spare.ctl("layout", "show")["stagedRoleChanges"]] == [recovered["nodeId"]]
 
@@ -345,6 +346,11 @@ def test_a_member_gets_a_gateway_and_a_removed_one_new_keys(paris: Machine, new:
     assert not (lyon.dir / "var/lib/hayloft-gateway").exists()
     assert lyon.join(token, "--no-storage")["nodeId"] == node
     wait_for(lambda: lyon.nodes_up() >= 2)
+    paris.ctl("remove", "grows-gateway", "--yes", "--recovery-key-file", paris.recovery_key)
+    lyon.stop()
+    token = paris.invite("grows-gateway", "--gateway")
+    follow_advice(refused(hayloft("join", token, "--no-storage", *lyon.options()), "was removed", "a new gateway"))
+    assert lyon.join(token, "--no-storage")["nodeId"] == node
 
     nantes = new("nantes")
     node = nantes.join(paris.invite("returns"))["nodeId"]

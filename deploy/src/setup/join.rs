@@ -48,7 +48,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         );
     }
     if machine.is_removed() {
-        return Err(explain(JoinRefusal::Removed.into(), machine));
+        return Err(explain(JoinRefusal::Removed.into(), options, machine));
     }
     let is_new = !has_joined(machine, &token);
     let reachability = if is_new { admit(options, &mut installer, token).await? } else { None };
@@ -117,7 +117,7 @@ async fn admit(
     if !matches!(&result, Err(JoinError::Refused(refusal)) if !matches!(refusal, JoinRefusal::Failed(_))) {
         installer.files.keep();
     }
-    let joined = result.map_err(|error| explain(error, &installer.machine))?;
+    let joined = result.map_err(|error| explain(error, options, &installer.machine))?;
     let verified = match test {
         Some(test) => test.verified().await,
         None => None,
@@ -160,9 +160,11 @@ fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::R
 }
 
 /// Adds the way forward to refusals that are caused by this machine's old keys.
-fn explain(error: JoinError, machine: &Machine) -> anyhow::Error {
+fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow::Error {
     match error {
-        JoinError::Refused(JoinRefusal::Removed) => anyhow::anyhow!("{error}. {}", machine.start_over()),
+        JoinError::Refused(JoinRefusal::Removed) => {
+            anyhow::anyhow!("{error}. {}", machine.renew_keys(options.no_storage))
+        }
         JoinError::Refused(JoinRefusal::AlreadyMember) if machine.daemons() == [Kind::Storage] => {
             anyhow::anyhow!(
                 "{error} as {}, so the token was not used. To add a gateway to it, run `hayloft join --no-storage` with a token \

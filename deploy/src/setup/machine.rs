@@ -99,6 +99,22 @@ impl Machine {
         self.roster.as_ref().is_some_and(|roster| ids.any(|id| roster.is_removed(id)))
     }
 
+    /// How to get new keys after a removal. A node that is still a member keeps its files, and with them its data.
+    pub(super) fn renew_keys(&self, only_gateway: bool) -> String {
+        let is_removed = |id: Option<NodeId>| {
+            id.zip(self.roster.as_ref()).is_some_and(|(id, roster)| roster.is_removed(id))
+        };
+        if is_removed(self.node.id()) || !(only_gateway || is_removed(self.gateway.id())) {
+            return self.start_over();
+        }
+        let files = [self.paths.config(Kind::Gateway), self.paths.gateway_dir()];
+        let moves: Vec<String> = files.into_iter().filter(|path| path.exists()).map(move_aside).collect();
+        format!(
+            "To give it a new gateway, stop the old one, move its files aside, and repeat this command. This deletes nothing:\n{}",
+            moves.join("\n")
+        )
+    }
+
     pub(super) fn start_over(&self) -> String {
         let metadata_dir = self.node.config.as_ref().map(|config| config.metadata_dir.clone());
         advice_to_move(&self.paths, metadata_dir)

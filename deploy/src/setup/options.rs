@@ -85,7 +85,7 @@ pub struct InitOptions {
         "address", "data", "capacity", "bind", "rpc_port", "s3_port", "admin_port", "metrics_port",
     ])]
     pub(super) existing: bool,
-    /// With --existing: stop accepting rpc_secret, once all nodes and gateways are in the roster
+    /// With --existing: stop accepting rpc_secret, once all nodes and gateways are in the roster. Stopped gateways are not checked
     #[arg(long, requires = "existing")]
     pub(super) finish: bool,
     /// With --existing: the configuration of this machine's gateway [default: /etc/hayloft/gateway.toml]

@@ -34,13 +34,21 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     anyhow::ensure!(
         !machine.is_removed(),
         "this machine was removed from its cluster. {}",
-        machine.start_over()
+        machine.renew_keys(false)
     );
     if let Some(roster) = &machine.roster
         && options.cluster_id.is_some_and(|id| id != roster.authority().cluster)
     {
         let (cluster, advice) = (roster.authority().cluster, machine.start_over());
         anyhow::bail!("this machine is set up for cluster {cluster}, not for that of --cluster-id. {advice}");
+    }
+    if let Some((roster, file)) = machine.roster.as_ref().zip(options.recovery_key_file.as_deref())
+        && machine.gateway.config.is_some()
+        && file.exists()
+    {
+        // Without a peer, an earlier run could not notice a wrong key.
+        new_key::check(&recovery_key::read(Some(file))?, roster.authority())
+            .map_err(|error| anyhow::anyhow!("{error}. {}", machine.start_over()))?;
     }
     let peers: Vec<String> =
         options.peer.iter().map(|peer| peer.with_default_port(DEFAULT_RPC_PORT)).collect();
@@ -79,7 +87,7 @@ async fn enrol(
     let authority =
         Authority { cluster: options.cluster_id.unwrap_or(key.authority().cluster), ..key.authority() };
     let mut roster = known.unwrap_or_else(|| Roster::new(authority));
-    if roster.member(gateway.id()).is_none() {
+    if keys.iter().any(|id| roster.member(id).is_none()) {
         roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
     }
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
