@@ -3,6 +3,7 @@
 import copy
 import json
 import os
+import pathlib
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 from conftest import ROOT, Cluster, wait_for
 from jsonschema import Draft202012Validator, ValidationError
+from machines import Machine
 
 DOCUMENT = json.loads((ROOT / "deploy/docs/reference/openapi.json").read_text())
 OPERATIONS = {
@@ -189,8 +191,26 @@ def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
     wait_for(lambda: api("GetClusterTraffic")["points"])
 
 
+def manage_machines(api: Api, directory: pathlib.Path) -> None:
+    """These endpoints need a cluster with a roster."""
+    assert api("GetRoster")["usingSecret"]
+    paris, lyon = Machine(directory / "paris"), Machine(directory / "lyon")
+    try:
+        paris.init()
+        api.admin = {"url": paris.admin_url, "token": paris.admin_token.strip()}
+        lyon.join(api("CreateInvitation", {"name": "lyon"})["token"])
+        api("CreateInvitation", {"name": "vps", "bridgeOnly": True, "expiresInSecs": 60})
+        api("ImportRoster", {"roster": api("GetRoster")["roster"]})
+        api("GetClusterStatus")
+        api("GetClusterTopology")
+        api("RemoveMachine", {"name": "lyon"})
+    finally:
+        paris.stop()
+        lyon.stop()
+
+
 @pytest.mark.parametrize("extended", ["true", "false"])
-def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster) -> None:
+def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
     own_cluster.options.update(storage=4, zones=4, gateways=1)
     api = Api(own_cluster.start(), extended)
     use_tokens_and_keys(api)
@@ -198,6 +218,7 @@ def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster
     migrate(api, own_cluster)
     operate_nodes(api, own_cluster, block)
     remove_a_dead_node(api, own_cluster)
+    manage_machines(api, tmp_path)
     assert api.succeeded == set(OPERATIONS)
 
 

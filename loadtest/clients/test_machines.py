@@ -1,0 +1,273 @@
+"""`hayloft invite`, `remove`, `machines` and their admin API, and what `status` says about machines and bridges."""
+
+import json
+import pathlib
+import re
+import shlex
+import socket
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from conftest import Cluster, wait_for
+from machines import Machine, Result, Word, hayloft, parsed
+
+NewMachine = Callable[[str], Machine]
+CAPACITY = ("--capacity", "1G")
+
+
+@pytest.fixture
+def new(tmp_path: pathlib.Path) -> Iterator[NewMachine]:
+    made: list[Machine] = []
+
+    def make(name: str) -> Machine:
+        made.append(Machine(tmp_path / name))
+        return made[-1]
+
+    yield make
+    for machine in made:
+        machine.stop()
+
+
+@pytest.fixture
+def paris(new: NewMachine) -> Machine:
+    machine = new("paris")
+    machine.init(*CAPACITY)
+    return machine
+
+
+@pytest.fixture
+def closed_address() -> Iterator[str]:
+    """An address that refuses connections, like a port that is not forwarded."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
+
+
+def api(machine: Machine, name: str, body: Any = None, token: str | None = None) -> tuple[int, Any]:
+    request = urllib.request.Request(
+        f"{machine.admin_url}/v2/{name}",
+        data=None if body is None else json.dumps(body).encode(),
+        headers={"Authorization": f"Bearer {token or machine.admin_token.strip()}"},
+    )
+    try:
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return response.status, json.load(response)
+    except urllib.error.HTTPError as error:
+        return error.code, json.load(error)
+
+
+def text(result: Result) -> str:
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def refused(result: Result, *parts: str) -> str:
+    output = result.stdout + result.stderr
+    assert result.returncode == 1 and all(part in output for part in parts), output
+    return output
+
+
+def run_all(machine: Machine, commands: list[str]) -> None:
+    assert commands
+    for command in commands:
+        limit = ["--timeout", "60s"] if command.endswith("wait") else []
+        text(machine.run(*shlex.split(command)[1:], *limit))
+
+
+def printed_commands(output: str) -> list[str]:
+    return re.findall(r"^  (hayloft .*)$", output, re.MULTILINE)
+
+
+def add(paris: Machine, machine: Machine, *flags: Word, address: str | None = None) -> Machine:
+    """Invites, joins and starts a machine. With `address`, that is the only way to dial it."""
+    up = paris.nodes_up()
+    capacity = () if "--bridge" in flags else CAPACITY
+    token = paris.invite(machine.name, *flags)
+    parsed(hayloft("join", token, *machine.options(), *capacity, "--address", address or machine.address, "--json"))
+    if address:
+        config = machine.config("storage")
+        config.write_text("rpc_local_socket = false\n" + config.read_text())
+    machine.start()
+    wait_for(lambda: paris.nodes_up() == up + 1)
+    return machine
+
+
+def settle(machine: Machine, copies: int) -> None:
+    run_all(machine, [f"hayloft layout apply --copies {copies}", "hayloft layout wait"])
+    wait_for(lambda: machine.ctl("status")["health"]["status"] == "healthy")
+
+
+def names(machine: Machine, kind: str = "machines") -> list[str]:
+    return [item["name"] for item in machine.ctl("machines")[kind]]
+
+
+def test_an_invitation_is_shown_replaced_and_cancelled(paris: Machine, new: NewMachine) -> None:
+    output = text(paris.run("invite", "lyon"))
+    (first,) = re.findall(r"hayloft join (hl1-\S+)", output)
+    assert "expires at" in output and "nothing is encrypted" in output and paris.address in output
+    second = paris.ctl("invite", "lyon", "--zone", "south", "--expires-in", "1h")
+    assert len(second["replaces"]) == 1
+    assert [(item["id"], item["zone"]) for item in paris.ctl("machines")["invitations"]] == [(second["id"], "south")]
+    assert re.search(r"lyon +south +storage +\w{8} +invited until", text(paris.run("machines")))
+
+    assert "is cancelled" in text(paris.run("remove", "lyon"))
+    assert "already cancelled" in text(paris.run("remove", "lyon"))
+    lyon = new("lyon")
+    for token in [first, second["token"]]:
+        refused(hayloft("join", token, *lyon.options()), "cancelled")
+    events = json.dumps(paris.ctl("events"))
+    assert "invited the machine" in events and "removed the invitation for" in events and "hl1-" not in events
+
+    refused(paris.run("invite", "PARIS"), "already a member")
+    refused(paris.run("invite", "a b"), "name is invalid")
+    refused(paris.run("invite", "lyon", "--zone", " "), "zone is invalid")
+    refused(paris.run("invite", "lyon", "--expires-in", "31d"), "must last")
+    refused(paris.run("invite", "lyon", "--address", "0.0.0.0:1"), "address is invalid")
+    refused(paris.run("remove", "nowhere", "--yes"), "hayloft machines")
+    assert names(paris, "invitations") == []
+
+
+def test_only_a_token_with_every_scope_adds_members(paris: Machine) -> None:
+    scopes = "GetRoster,CreateInvitation,ImportRoster,RemoveMachine"
+    token = paris.ctl("token", "create", "narrow", "--scope", scopes)["secretToken"]
+    status, roster = api(paris, "GetRoster", token=token)
+    assert (status, roster["secretRetired"], roster["registrar"]["addresses"]) == (200, True, [paris.address])
+    assert api(paris, "CreateInvitation", {"name": "lyon"}, token)[0] == 403
+    assert api(paris, "ImportRoster", {"roster": roster["roster"]}, token)[0] == 403
+    assert api(paris, "ImportRoster", {"roster": roster["roster"]})[1]["confirmed"] == [roster["machines"][0]["node"]]
+    for invalid in ["", "?", roster["roster"][:-8]]:
+        assert api(paris, "ImportRoster", {"roster": invalid})[0] == 400
+    for name, body, code in [
+        ("CreateInvitation", {"name": "lyon", "gateway": True}, "NeedsRecoveryKey"),
+        ("RemoveMachine", {"name": "paris"}, "RemovalUnsafe"),
+        ("RemoveMachine", {"name": "paris", "force": True}, "NeedsRecoveryKey"),
+        ("RemoveMachine", {"name": "paris", "force": True, "roster": roster["roster"]}, "NeedsRecoveryKey"),
+    ]:
+        status, error = api(paris, name, body)
+        assert (status, error["code"]) == (409, code)
+    assert paris.ctl("layout", "show")["stagedRoleChanges"] == []
+    refused(paris.run("remove", "paris", "--yes"), "only copy", "last gateway")
+
+
+def test_three_homes_are_added_and_one_is_removed(paris: Machine, new: NewMachine) -> None:
+    key = paris.ctl("key", "create", "test")
+    paris.ctl("bucket", "create", "photos")
+    paris.ctl("bucket", "allow", "photos", "--read", "--write", "--key", "test")
+    s3, body = paris.s3(key), b"photo" * 100_000
+    s3.put_object(Bucket="photos", Key="a", Body=body)
+
+    lyon = add(paris, new("lyon"))
+    status = text(paris.run("status"))
+    assert re.search(r"lyon .* 1\.0 GB \(staged\)", status) and printed_commands(status) == ["hayloft layout apply --copies 2"]
+    refused(paris.run("layout", "apply", "--copies", "3"), "3 copies need 3 storage nodes")
+    refused(paris.run("layout", "apply", "--copies", "2", "--version", "9"), "next version is 2")
+    assert "stagedParameters" not in paris.ctl("layout", "show")
+    add(paris, new("nice"))
+    assert printed_commands(text(paris.run("status"))) == ["hayloft layout apply --copies 3"]
+    settle(paris, 3)
+    assert "Nothing to apply" in text(paris.run("layout", "apply", "--copies", "3"))
+    assert "nextSteps" not in paris.ctl("status")
+    assert sorted(paris.ctl("layout", "show")["hostnames"].values()) == ["lyon", "nice", "paris"]
+    assert len(paris.ctl("worker", "list", "--node", "nice")["success"]) == 1
+
+    lyon.stop()
+    wait_for(lambda: paris.nodes_up() == 2)
+    refused(paris.run("remove", "nice", "--yes"), "no quorum", "lyon")
+    lyon.start()
+    wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
+    refused(paris.run("remove", "nice"), "--yes")
+    commands = printed_commands(text(paris.run("remove", "nice", "--yes")))
+    assert commands == ["hayloft layout apply --copies 2", "hayloft layout wait"]
+    status = text(paris.run("status"))
+    assert re.search(r"nice .*REMOVED", status) and printed_commands(status) == commands
+    paris.ctl("layout", "revert", "--yes")
+    assert printed_commands(text(paris.run("remove", "nice"))) == commands
+    run_all(paris, commands)
+    assert names(paris) == ["lyon", "paris"]
+    wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
+    assert len(paris.ctl("status")["nodes"]) == 2
+
+    advice = refused(paris.run("remove", "lyon", "--yes"), "never be changed again")
+    run_all(paris, re.findall(r"`(hayloft [^`]*)`", advice))
+    assert printed_commands(text(paris.run("remove", "lyon", "--yes"))) == []
+    assert s3.get_object(Bucket="photos", Key="a")["Body"].read() == body
+
+
+def test_a_forced_removal_with_two_copies_is_finished_by_the_printed_commands(paris: Machine, new: NewMachine) -> None:
+    for name in ["lyon", "nice"]:
+        add(paris, new(name))
+    settle(paris, 2)
+    refused(paris.run("remove", "nice", "--yes"), "writes would fail")
+    run_all(paris, printed_commands(text(paris.run("remove", "nice", "--yes", "--force"))))
+    wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
+
+
+def test_a_gateway_is_invited_and_removed_with_the_recovery_key(paris: Machine, new: NewMachine) -> None:
+    refused(paris.run("invite", "lyon", "--gateway"), "needs the cluster's recovery key")
+    other = new("other")
+    parsed(hayloft(*other.init_command(), "--json"))
+    refused(paris.run("invite", "lyon", "--gateway", "--recovery-key-file", other.recovery_key), "another cluster")
+    paris.invite("lyon", "--gateway")
+    lyon = add(paris, new("lyon"), "--gateway")
+    assert names(paris, "invitations") == []
+    assert "lyon" in [node["machine"] for node in paris.ctl("status")["nodes"] if "stagedRole" in node]
+    lyon.invite("friend")
+
+    key = ["--recovery-key-file", paris.recovery_key]
+    refused(lyon.run("remove", "lyon", "--yes", *key), "another machine's gateway")
+    refused(paris.run("remove", "lyon", "--yes"), "needs the cluster's recovery key")
+    removed = paris.ctl("remove", "lyon", "--yes", *key)
+    assert (len(removed["keys"]), removed["delivery"]["unconfirmed"], removed["nextSteps"]) == (3, [], [])
+    assert (names(paris), names(paris, "invitations")) == (["paris"], [])
+    assert paris.ctl("layout", "show")["stagedRoleChanges"] == []
+    wait_for(lambda: lyon.run("bucket", "create", "late").returncode != 0, timeout=10)
+    assert 'invite the machine "lyon" with a gateway' in text(paris.run("events"))
+
+
+def test_a_gateway_that_is_added_to_a_member_shares_its_name(paris: Machine, new: NewMachine) -> None:
+    lyon = add(paris, new("lyon"), "--zone", "south")
+    lyon.join(paris.invite("lyon", "--gateway"), "--no-storage")
+    assert re.search(r"lyon +south +storage, gateway", text(paris.run("machines")))
+    refused(paris.run("invite", "lyon", "--gateway"), "already a member")
+
+
+def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMachine, closed_address: str) -> None:
+    lyon = add(paris, new("lyon"), address=closed_address)
+    add(paris, new("nice"), address=closed_address)
+    settle(paris, 3)
+
+    def warnings() -> list[str]:
+        return [warning for warning in paris.ctl("status")["health"].get("warnings", []) if "capacity" not in warning]
+
+    wait_for(lambda: any("single point of failure" in warning for warning in warnings()))
+    status = text(paris.run("status"))
+    assert re.search(r"lyon +.*nice.* +through paris", status) and re.search(r"nice +paris +reversed", status), status
+    assert "0 more can fail" in status and "Problems" not in status
+    ids = {node["machine"]: node["id"] for node in paris.ctl("status")["nodes"]}
+    links = {"-".join(link["zones"]): link["via"] for link in api(paris, "GetClusterTopology")[1]["links"]}
+    assert links == {"lyon-nice": [ids["paris"]], "lyon-paris": [], "nice-paris": []}
+    refused(paris.run("remove", "paris", "--yes"), "only bridge between")
+
+    vps = add(paris, new("vps"), "--bridge")
+    wait_for(lambda: warnings() == [])
+    assert re.search(r"vps +\S+ +bridge only +up", text(paris.run("status")))
+    refused(paris.run("layout", "assign", "vps", "-z", "cloud", "-c", "1G"), "bridge only")
+    assert paris.ctl("invite", "next")["registrar"]["name"] == "paris"
+    assert paris.ctl("invite", "next", "--address", vps.address)["registrar"]["name"] == "vps"
+
+    lyon.stop()
+    unconfirmed = paris.ctl("remove", "vps", "--yes", "--force")["delivery"]["unconfirmed"]
+    assert [node["id"] for node in unconfirmed] == [ids["lyon"]]
+
+
+def test_a_cluster_with_a_secret_says_how_to_get_a_roster(cluster: Cluster) -> None:
+    admin = cluster.info["admin"]
+    env = {"HAYLOFT_ADMIN_URL": admin["url"], "HAYLOFT_ADMIN_TOKEN": admin["token"]}
+    assert "init --existing" in text(hayloft("machines", env=env))
+    roster = parsed(hayloft("machines", "--json", env=env))
+    assert roster["roster"] is None and roster["gatewayId"] in [user["id"] for user in roster["usingSecret"]]
+    for command in ["invite", "remove"]:
+        refused(hayloft(command, "lyon", env=env), "init --existing")
