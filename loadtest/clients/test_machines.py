@@ -161,7 +161,8 @@ def test_three_homes_are_added_and_one_is_removed(paris: Machine, new: NewMachin
 
     lyon = add(paris, new("lyon"))
     status = text(paris.run("status"))
-    assert re.search(r"lyon .* 1\.0 GB \(staged\)", status) and printed_commands(status) == ["hayloft layout apply --copies 2"]
+    assert re.search(r"lyon .* 1\.0 GB \(staged\)", status)
+    assert printed_commands(status) == ["hayloft layout apply --copies 2"]
     refused(paris.run("layout", "apply", "--copies", "3"), "3 copies need 3 storage nodes")
     refused(paris.run("layout", "apply", "--copies", "2", "--version", "9"), "next version is 2")
     assert "stagedParameters" not in paris.ctl("layout", "show")
