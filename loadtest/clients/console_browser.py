@@ -7,6 +7,7 @@ import re
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from conftest import Cluster
+from machines import Machine
 from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 # A directory for screenshots of the pages that `check_page` sees.
@@ -17,11 +18,11 @@ expect.set_options(timeout=30_000)
 LOOKS = [("light", 1200), ("dark", 360)]
 
 
-def url(home: Cluster) -> str:
-    return f"{home.info['admin']['url']}/"
+def url(home: Cluster | Machine) -> str:
+    return f"{home.admin_url if isinstance(home, Machine) else home.info['admin']['url']}/"
 
 
-def opened(home: Cluster, context: BrowserContext, path: str) -> Page:
+def opened(home: Cluster | Machine, context: BrowserContext, path: str) -> Page:
     """A new tab that shows the page `#/path`. A script error in it fails the test."""
     page = context.new_page()
     page.on("pageerror", lambda error: pytest.fail(f"{path}: {error}"))
@@ -30,20 +31,20 @@ def opened(home: Cluster, context: BrowserContext, path: str) -> Page:
     return page
 
 
-def signed_in(home: Cluster, browser: Browser, key: tuple[str, str]) -> BrowserContext:
-    """A browser whose user has signed in with an access key, given as its ID and secret."""
+def signed_in(home: Cluster | Machine, browser: Browser, secret: str | tuple[str, str]) -> BrowserContext:
+    """A browser whose user has signed in with an admin token, or with an access key's ID and secret."""
     context = browser.new_context()
-    credentials = {"accessKeyId": key[0], "secretAccessKey": key[1]}
+    credentials = {"token": secret} if isinstance(secret, str) else {"accessKeyId": secret[0], "secretAccessKey": secret[1]}
     assert context.request.post(f"{url(home)}session", data=credentials, headers={"x-hayloft-console": "1"}).ok
     return context
 
 
-def check_page(page: Page) -> None:
+def check_page(page: Page, name: str = "") -> None:
     """Checks what the page shows now, dialogs included, in both looks: axe finds nothing, and nothing is too wide."""
     expect(page.locator(".loading")).to_have_count(0)
     expect(page.get_by_text(re.compile("^(This could not be loaded|No access)$"))).to_have_count(0)
     size = page.viewport_size
-    name = re.sub(r"\W+", "-", page.url.partition("#/")[2]) or "overview"
+    name = name or re.sub(r"\W+", "-", page.url.partition("#/")[2]) or "overview"
     for scheme, width in LOOKS:
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 800})

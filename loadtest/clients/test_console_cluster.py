@@ -116,6 +116,16 @@ def test_nodes_are_listed_and_their_metadata_is_snapshotted(home: Cluster, opera
     page.close()
 
 
+def test_a_cluster_with_a_secret_explains_adding_a_node(home: Cluster, operator: BrowserContext) -> None:
+    page = opened(home, operator, "cluster")
+    expect(page.get_by_role("heading", name="Machines")).to_have_count(0)
+    page.get_by_role("button", name="Add node").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Give it the cluster secret")
+    page.get_by_role("link", name="Convert to a roster").click()
+    expect(page.locator(".manual .wanted")).to_contain_text("Convert to a roster")
+    page.close()
+
+
 def test_a_scrub_is_started_and_its_date_shown(home: Cluster, operator: BrowserContext) -> None:
     page = opened(home, operator, "work")
     page.get_by_role("button", name="Start: Scrub").click()
