@@ -51,7 +51,7 @@ def press(scope: Page | Locator, name: str) -> None:
 
 
 def row(page: Page, name: str) -> Locator:
-    return page.get_by_role("table", name="Machines").get_by_role("row").filter(has=page.locator(f"strong:text-is('{name}')"))
+    return page.get_by_role("table", name="Machines").locator(f"tr:has(strong:text-is('{name}'))")
 
 
 def node(page: Page, name: str) -> Locator:
@@ -229,8 +229,8 @@ def test_a_read_only_token_sees_no_buttons(page: Page, paris: Machine, machine: 
     expect(row(viewer, "nantes")).to_contain_text("Invited")
     expect(viewer.get_by_text("hayloft layout apply")).to_be_visible(timeout=SLOW)
     expect(viewer.get_by_role("main").locator("button:not(.copyable button), .button")).to_have_count(0)
-    refused = context.request.post(f"{url(paris)}api/RemoveMachine", data={"name": "lyon"}, headers={"x-hayloft-console": "1"})
-    assert refused.status == 403
+    headers = {"x-hayloft-console": "1"}
+    assert context.request.post(f"{url(paris)}api/RemoveMachine", data={"name": "lyon"}, headers=headers).status == 403
     context.close()
 
 
