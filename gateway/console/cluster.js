@@ -164,7 +164,7 @@ function nodeActions(node, session) {
   });
   const change = role
     ? button("Replace", () => explainReplacing(node), "small", { "aria-label": `Replace ${name}` })
-    : h("a", { class: "button small", href: "#/layout" }, stagedRole ? "Review role" : "Assign a role");
+    : h("a", { class: "button small", href: "#/layout" }, stagedRole ? "Review" : "Assign a role");
   return h(
     "div",
     { class: "row" },
@@ -255,10 +255,13 @@ export async function showCluster(place, session) {
   const actions = h("div", { class: "row" });
   /** @returns {Promise<void>} */
   const draw = async () => {
-    const [status, health, history, gateways, roster] = await Promise.all([
+    const [status, health, progress, gateways, roster] = await Promise.all([
       read("GetClusterStatus"),
       readHealth(),
-      read("GetClusterLayoutHistory"),
+      // This fails while no node is reachable, when the rest of the page matters most.
+      read("GetClusterLayoutHistory").then(layoutProgress, (error) =>
+        card("Layout", { text: `Not available: ${error.message}` }),
+      ),
       read("GetClusterTopology").then(
         (topology) => gatewaysCard(topology.gateways),
         (error) => card("Gateways", { text: `Not available: ${error.message}` }),
@@ -269,7 +272,7 @@ export async function showCluster(place, session) {
       content,
       warningList(health.warnings ?? []),
       nextSteps(session, status),
-      layoutProgress(history),
+      progress,
       roster?.roster ? machinesCard(session, roster, draw) : null,
       nodeCards({ session, status, health }),
       gateways,

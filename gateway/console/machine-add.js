@@ -36,7 +36,7 @@ function exposure({ gateway, bridgeOnly }) {
     ? "Whoever controls a gateway can read, change and delete all data."
     : bridgeOnly
       ? "Its host sees the members' names and addresses and the amount of traffic, but no objects or keys."
-      : "Once it is in the layout, its host can read the objects that it stores, and the S3 secret keys. Encrypt private data in the client.";
+      : "Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys. Encrypt private data in the client.";
   return h("p", {}, h("strong", {}, "What the host can see. "), text, " ", manualLink("security", "Security model"));
 }
 
@@ -64,7 +64,7 @@ function instructions(invitation) {
           replaces.length > 0 && ` The earlier invitation for ${name} is cancelled.`,
         ),
       ];
-  return h("div", { class: "stack" }, commands, warningList(warnings), exposure(invitation));
+  return h("div", { class: "stack invitation" }, commands, warningList(warnings), exposure(invitation));
 }
 
 /**
@@ -109,6 +109,8 @@ function waiting(name) {
  */
 function follow(session, invitation) {
   const steps = instructions(invitation);
+  // Navigating closes the dialog, and the token would be lost.
+  steps.querySelectorAll("a").forEach((link) => (link.target = "_blank"));
   const progress = h("div", { class: "stack", role: "status" }, waiting(invitation.name));
   const dialog = show(`Add ${invitation.name}`, steps, progress);
   const stop = poll(WATCH_INTERVAL, async () => {

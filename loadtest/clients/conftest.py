@@ -11,6 +11,7 @@ import pathlib
 import secrets
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -189,6 +190,30 @@ def own_cluster(tmp_path):
     own = Cluster(tmp_path)
     yield own
     own.stop()
+
+
+@pytest.fixture
+def new(tmp_path):
+    """Makes a `Machine` of the given name, and stops it after the test."""
+    from machines import Machine  # That module imports this one.
+
+    made = []
+
+    def make(name):
+        made.append(Machine(tmp_path / name))
+        return made[-1]
+
+    yield make
+    for machine in made:
+        machine.stop()
+
+
+@pytest.fixture
+def closed_address():
+    """An address that refuses connections, like a port that is not forwarded."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """The console of a cluster with a roster, in a browser: inviting, following and removing machines."""
 
-import pathlib
 import re
 import shlex
 from collections.abc import Callable, Iterator
@@ -18,22 +17,8 @@ NewMachine = Callable[[str], Machine]
 
 
 @pytest.fixture
-def machine(tmp_path: pathlib.Path) -> Iterator[NewMachine]:
-    """Makes machines, and stops them after the test."""
-    made: list[Machine] = []
-
-    def make(name: str) -> Machine:
-        made.append(Machine(tmp_path / name))
-        return made[-1]
-
-    yield make
-    for one in made:
-        one.stop()
-
-
-@pytest.fixture
-def paris(machine: NewMachine) -> Machine:
-    first = machine("paris")
+def paris(new: NewMachine) -> Machine:
+    first = new("paris")
     first.init("--capacity", "1G")
     return first
 
@@ -91,7 +76,7 @@ def apply_layout(page: Page, copies: str) -> None:
     expect(page.get_by_role("heading", name="Nodes")).to_be_visible(timeout=SLOW)
 
 
-def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, machine: NewMachine) -> None:
+def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, new: NewMachine, closed_address: str) -> None:
     dialog = add(page, "lyon", ODD_ZONE)
     expect(dialog).to_contain_text("expires in 24 h")
     expect(dialog).to_contain_text("its host can read the objects")
@@ -99,16 +84,20 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ma
     check_page(page, "machine-invited")
     verb, token = command(dialog)
     assert verb == "join"
+    with page.context.expect_page() as tab:
+        dialog.get_by_role("link", name="Install Hayloft").click()
+    expect(tab.value.locator(".manual .wanted")).to_contain_text("Install the program")
+    tab.value.close()
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     press(dialog, "Copy the join command")
     assert page.evaluate("navigator.clipboard.readText()") == f"sudo hayloft join {token}"
-    machine("lyon").join(token, "--capacity", "1G")
+    new("lyon").join(token, "--capacity", "1G", "--address", closed_address)
     expect(dialog).to_contain_text("lyon has joined. Reached through paris.", timeout=SLOW)
     expect(dialog.get_by_text(token)).to_be_hidden()
     press(dialog, "Close")
 
     dialog = add(page, "nantes")
-    machine("nantes").join(command(dialog)[1], "--capacity", "1G")
+    new("nantes").join(command(dialog)[1], "--capacity", "1G", "--address", closed_address)
     expect(dialog.get_by_role("link", name="Review the layout with 3 copies")).to_be_visible(timeout=SLOW)
     check_page(page, "machine-joined")
     apply_layout(page, "3 copies")
@@ -138,8 +127,8 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ma
     check_page(page, "machine-events")
 
 
-def test_an_unsafe_removal_shows_the_risk_and_the_advice(page: Page, paris: Machine, machine: NewMachine) -> None:
-    machine("lyon").join(paris.invite("lyon"), "--capacity", "1G")
+def test_an_unsafe_removal_shows_the_risk_and_the_advice(page: Page, paris: Machine, new: NewMachine) -> None:
+    new("lyon").join(paris.invite("lyon"), "--capacity", "1G")
     apply_layout(page, "2 copies")
     assert paris.run("layout", "wait").returncode == 0
     press(page, "Remove paris")
@@ -157,8 +146,8 @@ def test_an_unsafe_removal_shows_the_risk_and_the_advice(page: Page, paris: Mach
     expect(row(page, "lyon")).to_contain_text("Removed")
 
 
-def test_a_risk_that_arises_after_the_question_is_not_forced(page: Page, paris: Machine, machine: NewMachine) -> None:
-    machine("lyon").join(paris.invite("lyon"), "--capacity", "1G")
+def test_a_risk_that_arises_after_the_question_is_not_forced(page: Page, paris: Machine, new: NewMachine) -> None:
+    new("lyon").join(paris.invite("lyon"), "--capacity", "1G")
     press(page, "Remove lyon")
     page.get_by_label("Type lyon to confirm").fill("lyon")
     wait_for(lambda: paris.nodes_up() == 2)
@@ -193,19 +182,19 @@ def test_invitations_are_checked_replaced_and_cancelled(page: Page, paris: Machi
     expect(page.get_by_text("the invitation for lyon")).to_be_visible(timeout=SLOW)
 
 
-def test_a_bridge_and_a_gateway_are_added(page: Page, paris: Machine, machine: NewMachine) -> None:
+def test_a_bridge_and_a_gateway_are_added(page: Page, paris: Machine, new: NewMachine) -> None:
     dialog = add(page, "lille", ODD_ZONE, "gateway")
     check_page(page, "machine-gateway")
     assert paris.ctl("machines")["invitations"] == []
     invited = paris.ctl(*command(dialog), "--recovery-key-file", paris.recovery_key)
     assert (invited["name"], invited["zone"], invited["gateway"]) == ("lille", ODD_ZONE, True)
-    machine("lille").join(invited["token"], "--capacity", "1G")
+    new("lille").join(invited["token"], "--capacity", "1G")
     expect(dialog).to_contain_text("lille has joined", timeout=SLOW)
     press(dialog, "Close")
     expect(row(page, "lille")).to_contain_text("Storage and gateway")
     expect(page.get_by_role("table", name="Gateways")).to_contain_text("lille", timeout=SLOW)
 
-    dialog, vps = add(page, "vps", kind="bridge"), machine("vps")
+    dialog, vps = add(page, "vps", kind="bridge"), new("vps")
     vps.join(*[vps.address if word == "HOST" else word for word in command(dialog)[1:]])
     expect(dialog).to_contain_text("vps has joined. Reached directly.", timeout=SLOW)
     press(dialog, "Close")
@@ -216,8 +205,8 @@ def test_a_bridge_and_a_gateway_are_added(page: Page, paris: Machine, machine: N
     expect(page.get_by_role("table", name="Roles").locator("strong")).to_have_text(["lille", "paris"])
 
 
-def test_a_read_only_token_sees_no_buttons(page: Page, paris: Machine, machine: NewMachine, browser: Browser) -> None:
-    machine("lyon").join(paris.invite("lyon"), "--capacity", "1G")
+def test_a_read_only_token_sees_no_buttons(page: Page, paris: Machine, new: NewMachine, browser: Browser) -> None:
+    new("lyon").join(paris.invite("lyon"), "--capacity", "1G")
     paris.invite("nantes")
     page.goto(f"{url(paris)}#/tokens")
     press(page, "New token")
@@ -234,8 +223,8 @@ def test_a_read_only_token_sees_no_buttons(page: Page, paris: Machine, machine: 
     context.close()
 
 
-def test_machines_are_managed_without_a_quorum(page: Page, paris: Machine, machine: NewMachine) -> None:
-    lyon = machine("lyon")
+def test_machines_are_managed_without_a_quorum(page: Page, paris: Machine, new: NewMachine) -> None:
+    lyon = new("lyon")
     lyon.join(paris.invite("lyon"), "--capacity", "1G")
     apply_layout(page, "2 copies")
     assert paris.run("layout", "wait").returncode == 0
