@@ -4,10 +4,9 @@ import json
 import pathlib
 import re
 import shlex
-import socket
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -19,31 +18,10 @@ CAPACITY = ("--capacity", "1G")
 
 
 @pytest.fixture
-def new(tmp_path: pathlib.Path) -> Iterator[NewMachine]:
-    made: list[Machine] = []
-
-    def make(name: str) -> Machine:
-        made.append(Machine(tmp_path / name))
-        return made[-1]
-
-    yield make
-    for machine in made:
-        machine.stop()
-
-
-@pytest.fixture
 def paris(new: NewMachine) -> Machine:
     machine = new("paris")
     machine.init(*CAPACITY)
     return machine
-
-
-@pytest.fixture
-def closed_address() -> Iterator[str]:
-    """An address that refuses connections, like a port that is not forwarded."""
-    with socket.socket() as bound:
-        bound.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
 def api(machine: Machine, name: str, body: Any = None, token: str | None = None) -> tuple[int, Any]:
@@ -197,13 +175,25 @@ def test_three_homes_are_added_and_one_is_removed(paris: Machine, new: NewMachin
     assert s3.get_object(Bucket="photos", Key="a")["Body"].read() == body
 
 
-def test_a_forced_removal_with_two_copies_is_finished_by_the_printed_commands(paris: Machine, new: NewMachine) -> None:
+@pytest.mark.parametrize(("copies", "risk"), [(1, "only copy"), (2, "writes would fail")])
+def test_the_printed_commands_finish_a_forced_removal(copies: int, risk: str, paris: Machine, new: NewMachine) -> None:
     for name in ["lyon", "nice"]:
         add(paris, new(name))
-    settle(paris, 2)
-    refused(paris.run("remove", "nice", "--yes"), "writes would fail")
+    settle(paris, copies)
+    refused(paris.run("remove", "nice", "--yes"), risk)
     run_all(paris, printed_commands(text(paris.run("remove", "nice", "--yes", "--force"))))
     wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
+
+
+def test_a_removed_machine_is_replaced_by_one_that_joins(paris: Machine, new: NewMachine) -> None:
+    for name in ["lyon", "nice"]:
+        add(paris, new(name))
+    settle(paris, 3)
+    paris.ctl("remove", "nice", "--yes")
+    add(paris, new("lille"))
+    assert printed_commands(text(paris.run("status")))[0] == "hayloft layout apply --copies 3"
+    run_all(paris, ["hayloft node replace nice lille --apply", "hayloft layout wait"])
+    assert names(paris) == ["lille", "lyon", "paris"]
 
 
 def test_a_gateway_is_invited_and_removed_with_the_recovery_key(paris: Machine, new: NewMachine) -> None:
@@ -264,7 +254,8 @@ def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMach
     assert [node["id"] for node in unconfirmed] == [ids["lyon"]]
 
 
-def test_a_cluster_with_a_secret_says_how_to_get_a_roster(cluster: Cluster) -> None:
+def test_machines_are_invited_only_after_a_conversion(own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
+    cluster = own_cluster.start()
     admin = cluster.info["admin"]
     env = {"HAYLOFT_ADMIN_URL": admin["url"], "HAYLOFT_ADMIN_TOKEN": admin["token"]}
     assert "init --existing" in text(hayloft("machines", env=env))
@@ -272,3 +263,10 @@ def test_a_cluster_with_a_secret_says_how_to_get_a_roster(cluster: Cluster) -> N
     assert roster["roster"] is None and roster["gatewayId"] in [user["id"] for user in roster["usingSecret"]]
     for command in ["invite", "remove"]:
         refused(hayloft(command, "lyon", env=env), "init --existing")
+
+    config = cluster.info["config"][cluster.processes("gateway")[0]["name"]]
+    key = ["--recovery-key-file", tmp_path / "recovery-key"]
+    text(hayloft("init", "--existing", "--config", config, "--prefix", tmp_path / "home", *key))
+    refused(hayloft("invite", "lyon", env=env), "--finish")
+    assert "conversion to a roster is not finished" in text(hayloft("status", env=env))
+    assert "Not converted: the gateway" in text(hayloft("machines", env=env))

@@ -98,3 +98,31 @@ fn update<'a>(
     };
     Ok(UpdateClusterLayout { roles, parameters: Some(parameters) })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_machine_keeps_what_it_joined_with_and_a_bridge_gets_no_role() {
+        let status = json!({"layoutVersion": 0, "nodes": [
+            {"id": "aa".repeat(32), "isUp": true, "draining": false, "machine": "lyon",
+             "stagedRole": {"zone": "south", "capacity": 7, "tags": []}},
+            {"id": "bb".repeat(32), "isUp": true, "draining": false, "machine": "vps", "bridgeOnly": true},
+        ]});
+        let status: ClusterStatus = serde_json::from_value(status).unwrap();
+        let options = InitOptions {
+            nodes: 1,
+            capacity: None,
+            zone: None,
+            replication_factor: None,
+            timeout: Duration::ZERO,
+        };
+        let role = NodeRole { zone: "south".into(), capacity: Some(7), tags: Vec::new() };
+        assert_eq!(
+            update(&options, up(&status)).unwrap().roles,
+            [RoleChange::Assign { id: status.nodes[0].id, role }]
+        );
+    }
+}

@@ -3,7 +3,6 @@
 use super::apply::{apply, parse_capacity};
 use super::find::{find_node, known_nodes, node_label, require_exact_node};
 use super::layout::{role_of, staged};
-use super::layout_text::has_staged;
 use super::report::Report;
 use crate::client::Client;
 use clap::{Args, Subcommand};
@@ -30,7 +29,7 @@ pub struct Replace {
     old: String,
     /// The new node, which must be connected and have no role: its machine name, host name, id, or id prefix
     new: String,
-    /// Capacity of the new node, such as 2TiB [default: that of the old node]
+    /// Capacity of the new node, such as 2TiB [default: that of the old node, or less if the new machine offered less]
     #[arg(short, long, value_parser = parse_capacity)]
     capacity: Option<u64>,
     /// Apply the change immediately instead of staging it
@@ -62,11 +61,12 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
         require_exact_node(client, &replace.new).await?;
     }
     let (layout, status) = known_nodes(client).await?;
+    let roles = changes(replace, &layout, &status)?;
     anyhow::ensure!(
-        !replace.apply || !has_staged(&layout),
+        !replace.apply || !has_others_staged(&layout, &roles),
         "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"
     );
-    let update = UpdateClusterLayout { roles: changes(replace, &layout, &status)?, parameters: None };
+    let update = UpdateClusterLayout { roles, parameters: None };
     let report = staged(client, &update).await?;
     if !replace.apply {
         return Ok(report);
@@ -75,6 +75,12 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
     let heading = format!("Node {} replaces node {}.\n", label(&replace.new)?, label(&replace.old)?);
     let applied = apply(client, layout.version.saturating_add(1)).await?;
     Ok(Report { text: heading + &applied.text, ..applied })
+}
+
+/// Whether anything is staged that `changes` do not overwrite.
+fn has_others_staged(layout: &ClusterLayout, changes: &[RoleChange]) -> bool {
+    let is_other = |staged: &RoleChange| changes.iter().all(|change| change.id() != staged.id());
+    layout.staged_parameters.is_some() || layout.staged_role_changes.iter().any(is_other)
 }
 
 /// The changes to stage, or why the node can't be replaced.
@@ -86,14 +92,20 @@ fn changes(
     let old = find_node(&replace.old, layout, status)?;
     let new = find_node(&replace.new, layout, status)?;
     anyhow::ensure!(old != new, "a node cannot replace itself: name two different nodes");
-    let Some(role) = role_of(layout, old) else {
+    // `hayloft remove` has already staged the removal of a removed machine's role.
+    let applied = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
+    let in_newest = layout.roles.iter().any(|node| node.id == old);
+    let Some(role) = role_of(layout, old).or_else(|| applied().filter(|_| in_newest)) else {
         anyhow::bail!(
             "node {} has no role: there is nothing to replace (give {} a role with `hayloft layout assign`)",
             replace.old,
             replace.new
         );
     };
-    if role_of(layout, new).is_some() || layout.roles.iter().any(|node| node.id == new) {
+    // Joining stages a role with the capacity that the machine offers.
+    let is_machine = status.nodes.iter().any(|node| node.id == new && node.machine.is_some());
+    let offered = role_of(layout, new);
+    if offered.is_some() && !is_machine || layout.roles.iter().any(|node| node.id == new) {
         anyhow::bail!(
             "node {} has a role already: a replacement must have none. To remove {} and spread its data over the other nodes, use `hayloft layout remove`",
             replace.new,
@@ -102,10 +114,11 @@ fn changes(
     }
     anyhow::ensure!(
         status.nodes.iter().any(|node| node.id == new && node.is_up),
-        "node {} is not connected to the gateway: start it with this cluster's rpc_secret and `storage_peers`, then check `hayloft status`",
+        "node {} is not connected to the gateway: start it, then check `hayloft status`",
         replace.new
     );
-    let capacity = replace.capacity.or(role.capacity);
+    let capacity =
+        replace.capacity.or(role.capacity.into_iter().chain(offered.and_then(|role| role.capacity)).min());
     Ok(vec![
         RoleChange::Remove { id: old },
         RoleChange::Assign { id: new, role: NodeRole { capacity, ..role } },
@@ -165,6 +178,25 @@ mod tests {
             "a node that is gone can be replaced"
         );
         assert_eq!(replaced("aaaa", "cc", Some(7)).unwrap(), expected(7));
+    }
+
+    #[test]
+    fn a_machine_that_has_joined_replaces_one_that_was_removed() {
+        let (mut layout, mut status) = (layout(), status());
+        let role =
+            |zone: &str, capacity| NodeRole { zone: zone.into(), capacity: Some(capacity), tags: Vec::new() };
+        (status.nodes[0].removed, status.nodes[0].role) = (true, Some(role("paris", 10)));
+        status.nodes[2].machine = Some("lille".into());
+        layout.staged_role_changes = vec![
+            RoleChange::Remove { id: id(0xaa) },
+            RoleChange::Assign { id: id(0xcc), role: role("lille", 8) },
+        ];
+        let replace = Replace { old: "aa".into(), new: "lille".into(), capacity: None, apply: true };
+        let roles = changes(&replace, &layout, &status).unwrap();
+        assert_eq!(roles[1], RoleChange::Assign { id: id(0xcc), role: role("paris", 8) });
+        assert!(!has_others_staged(&layout, &roles));
+        layout.staged_role_changes.push(RoleChange::Remove { id: id(0xbb) });
+        assert!(has_others_staged(&layout, &roles));
     }
 
     #[test]

@@ -105,7 +105,7 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
     let text = match (copies, zones) {
         (1, _) => "Apply the staged role to start storing data, with 1 copy for now.".to_owned(),
         (2, 2) => "There are 2 zones. With a third, any one of them can fail, so invite it first if you can. Otherwise keep 2 \
-                   copies: each zone has all data, but writes fail while either is down."
+                   copies: each zone has all data, but while either is down, writes fail and the layout cannot be changed."
             .to_owned(),
         (_, RECOMMENDED_COPIES..) => format!("There are {zones} zones. Keep {copies} copies, so that any one zone can fail."),
         _ => format!("Apply the staged roles with {copies} copies. Until there are 3 zones, a zone's failure can stop writes."),
