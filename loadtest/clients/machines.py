@@ -73,8 +73,9 @@ class Machine:
     def init(self, *words: Word) -> Any:
         """Creates a cluster and starts it."""
         parsed(hayloft(*self.init_command(), "--json", *words))
-        self.start()
+        self.launch()
         outcome = parsed(hayloft("init", "--prefix", self.dir, "--json"))
+        self.start()
         assert outcome["layoutApplied"], outcome
         return outcome
 
@@ -89,20 +90,25 @@ class Machine:
         self.start()
         return outcome
 
-    def start(self) -> None:
-        """Starts the configured daemons that do not run, and waits until they are up."""
+    def log(self, daemon: str) -> pathlib.Path:
+        """The output of its last start."""
+        return self.dir.with_name(f"{self.name}.{daemon}.log")
+
+    def launch(self) -> None:
+        """Starts the configured daemons that do not run."""
         for daemon in ["storage", "gateway"]:
-            if daemon in self.daemons or not self.config(daemon).exists():
-                continue
-            log = self.dir.with_name(f"{self.name}.{daemon}.log")
-            log.touch()
-            starts = log.read_text().count(" is up")
-            with log.open("ab") as output:
-                command = [BIN / "hayloft", daemon, "--config", self.config(daemon)]
-                self.daemons[daemon] = process = subprocess.Popen(command, stdout=output, stderr=output, env=ENVIRONMENT)
-            end = time.monotonic() + 60
-            while log.read_text().count(" is up") == starts:
-                assert process.poll() is None and time.monotonic() < end, log.read_text()[-3000:]
+            if daemon not in self.daemons and self.config(daemon).exists():
+                with self.log(daemon).open("wb") as output:
+                    command = [BIN / "hayloft", daemon, "--config", self.config(daemon)]
+                    self.daemons[daemon] = subprocess.Popen(command, stdout=output, stderr=output, env=ENVIRONMENT)
+
+    def start(self) -> None:
+        """Also waits until they are up. A gateway takes 10 s for that if the cluster has no layout."""
+        self.launch()
+        end = time.monotonic() + 60
+        for daemon, process in self.daemons.items():
+            while " is up" not in self.log(daemon).read_text():
+                assert process.poll() is None and time.monotonic() < end, self.log(daemon).read_text()[-3000:]
                 time.sleep(0.05)
 
     def stop(self) -> None:

@@ -344,7 +344,8 @@ def test_a_member_gets_a_gateway_and_a_removed_one_new_keys(paris: Machine, new:
     token = paris.invite("grows-gateway", "--gateway")
     refused(hayloft("join", token, *lyon.options()), "already a member", "--no-storage")
     assert not (lyon.dir / "var/lib/hayloft-gateway").exists()
-    assert lyon.join(token, "--no-storage")["nodeId"] == node
+    outcome = lyon.join(token, "--no-storage")
+    assert (outcome["nodeId"], outcome["name"]) == (node, "grows-gateway")
     wait_for(lambda: lyon.nodes_up() >= 2)
     paris.ctl("remove", "grows-gateway", "--yes", "--recovery-key-file", paris.recovery_key)
     lyon.stop()
@@ -372,7 +373,7 @@ def test_init_can_be_killed_at_every_step(new: NewMachine) -> None:
         key = machine.recovery_key.read_text() if machine.recovery_key.exists() else None
         if "roster_file" not in settings(machine, "gateway"):
             parsed(hayloft(*machine.init_command(), "--json"))
-        machine.start()
+        machine.launch()
         assert parsed(hayloft(*machine.init_command(), "--json"))["layoutApplied"]
         assert key in (None, machine.recovery_key.read_text())
         assert machine.invite("lyon", "--gateway"), "the key in the file signs the roster"
@@ -384,16 +385,28 @@ def test_init_can_be_killed_at_every_step(new: NewMachine) -> None:
 def test_join_can_be_killed_at_every_step(new: NewMachine) -> None:
     first = new("paris")
     first.init()
+    joined: dict[str, tuple[str, str]] = {}
     for number in itertools.count(1):
         machine = new(f"lyon{number}")
         token = first.invite(machine.name, "--gateway", "--address", first.address)
         if not killed_at_sync(number, "join", token, *machine.options()):
             break
-        node = machine.join(token)["nodeId"]
-        wait_for(lambda machine=machine: machine.nodes_up() >= 2)
-        assert node in [role["id"] for role in first.ctl("layout", "show")["stagedRoleChanges"]]
-        machine.stop()
+        outcome = parsed(hayloft("join", token, *machine.options(), "--json"))
+        joined[machine.name] = (outcome["nodeId"], outcome["gatewayId"])
+        for daemon in ["storage", "gateway"]:
+            assert hayloft(daemon, "--config", machine.config(daemon), "--check").returncode == 0
+        if number % 6 == 0:
+            machine.start()
+            wait_for(lambda machine=machine: machine.nodes_up() >= 2)
+            machine.stop()
     assert number > 15
+
+    def is_recorded() -> bool:
+        members = {member["name"]: (member["node"], member["gateway"]) for member in first.ctl("machines")["machines"]}
+        staged = {role["id"] for role in first.ctl("layout", "show")["stagedRoleChanges"]}
+        return joined.items() <= members.items() and {node for node, _ in joined.values()} <= staged
+
+    wait_for(is_recorded)
 
 
 def test_the_recovery_key_is_typed_back_before_anything_is_written(new: NewMachine) -> None:
@@ -430,7 +443,7 @@ def test_units_are_enabled_and_started_once(new: NewMachine) -> None:
     log.with_name("broken").touch()
     refused(hayloft(*command, env=env), "Job for hayloft-storage failed", "journalctl -u hayloft-storage")
     log.with_name("broken").unlink()
-    machine.start()
+    machine.launch()
     assert parsed(hayloft(*command, env=env))["layoutApplied"]
     assert not parsed(hayloft(*command, env=env))["changed"]
     units = ["hayloft-storage", "hayloft-gateway"]

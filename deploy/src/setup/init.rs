@@ -2,9 +2,10 @@
 
 use super::files::{self, Access};
 use super::install::{Daemons, Installer, Membership};
+use super::machine::Machine;
 use super::options::InitOptions;
 use super::outcome::{Outcome, word};
-use super::services::{self, Started};
+use super::services;
 use super::{local_api, names, network, new_key};
 use crate::client::Client;
 use crate::ctl::Connection;
@@ -33,8 +34,12 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     if is_new {
         create(options, &mut installer)?;
     }
-    let started = installer.start().await?;
-    let is_applied = first_layout(options, &mut installer, started, is_new).await?;
+    let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
+        start_with_layout(options, &mut installer, &layout, is_new).await?
+    } else {
+        installer.start().await?;
+        true
+    };
     describe(options, &mut installer, is_applied);
     Ok(installer.outcome)
 }
@@ -92,34 +97,56 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
 }
 
-/// Applies the first layout if it is pending and the daemons run. False if it is still pending.
-async fn first_layout(
+/// The layout of a cluster that has this machine alone.
+struct FirstLayout {
+    client: Client,
+    node: NodeId,
+    role: NodeRole,
+}
+
+impl FirstLayout {
+    fn pending(options: &InitOptions, machine: &Machine) -> anyhow::Result<Option<Self>> {
+        let file = machine.paths.first_layout();
+        let Some(text) = files::read_text(&file)? else { return Ok(None) };
+        let capacity = options.machine.capacity.or(text.trim().parse().ok());
+        let capacity = capacity.with_context(|| format!("{} is damaged: give --capacity", file.display()))?;
+        let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
+        let (config, node) = machine.gateway.config.as_ref().zip(node).context("a daemon is not set up")?;
+        let role = NodeRole { zone: node.zone.clone(), capacity: Some(capacity), tags: Vec::new() };
+        Ok(Some(Self { client: local_api::gateway(config, &Connection::default())?, node: node.id, role }))
+    }
+}
+
+/// Starts the daemons if it may, and applies the layout if they run. False if the layout is still pending.
+async fn start_with_layout(
     options: &InitOptions,
     installer: &mut Installer<'_>,
-    started: Started,
+    FirstLayout { client, node, role }: &FirstLayout,
     is_new: bool,
 ) -> anyhow::Result<bool> {
+    let is_left_to_user = options.machine.no_start || !services::is_systemd_running(&installer.machine.paths);
+    let layout = async {
+        let answers = async || Ok(client.health().await?);
+        if is_left_to_user && (is_new || local_api::retry(START_WAIT, answers).await.is_err()) {
+            return Ok(false);
+        }
+        local_api::retry(LAYOUT_TIMEOUT, async || apply(client, *node, role).await)
+            .await
+            .context(
+                "cannot apply the first layout; check the logs of both daemons, then repeat this command",
+            )
+            .map(|()| true)
+    };
+    // At the same time, because a gateway waits for a layout before it tells systemd that it has started.
+    let (_, is_applied) = tokio::try_join!(installer.start(), layout)?;
     let Installer { machine, outcome, .. } = installer;
-    let pending = machine.paths.first_layout();
-    let Some(text) = files::read_text(&pending)? else { return Ok(true) };
-    let capacity = options.machine.capacity.or(text.trim().parse().ok());
-    let capacity = capacity.with_context(|| format!("{} is damaged: give --capacity", pending.display()))?;
-    outcome.capacity = Some(capacity);
-    let (config, node) =
-        machine.gateway.config.as_ref().zip(machine.node.id()).context("a daemon is not set up")?;
-    let client = local_api::gateway(config, &Connection::default())?;
-    let answers = async || Ok(client.health().await?);
-    if started == Started::LeftToUser && (is_new || local_api::retry(START_WAIT, answers).await.is_err()) {
-        return Ok(false);
+    outcome.capacity = role.capacity;
+    if is_applied {
+        files::remove(&machine.paths.first_layout())?;
+        outcome.changes.push("applied the first layout".into());
+        outcome.start_commands.clear();
     }
-    let role = NodeRole { zone: outcome.zone.clone(), capacity: Some(capacity), tags: Vec::new() };
-    local_api::retry(LAYOUT_TIMEOUT, async || apply(&client, node, &role).await)
-        .await
-        .context("cannot apply the first layout; check the logs of both daemons, then repeat this command")?;
-    files::remove(&pending)?;
-    outcome.changes.push("applied the first layout".into());
-    outcome.start_commands.clear();
-    Ok(true)
+    Ok(is_applied)
 }
 
 /// Succeeds once the cluster has a layout and serves requests.

@@ -147,10 +147,10 @@ impl<'a> Installer<'a> {
             let peers: Vec<String> = local.into_iter().chain(peers.iter().cloned()).collect();
             let gateway = config::Gateway { zone, s3: ports.s3, admin: ports.admin, peers: &peers };
             texts.push((Kind::Gateway, gateway.text(paths)));
-            if !files::exists(&paths.admin_token())? {
-                let token = hex::encode(Env::real().random_bytes::<32>());
-                files.write(&paths.admin_token(), token.as_bytes(), Access::Config)?;
-            }
+            // An existing token is kept, but written again so that the services can read it.
+            let token = files::read_text(&paths.admin_token())?;
+            let token = token.unwrap_or_else(|| hex::encode(Env::real().random_bytes::<32>()));
+            files.write(&paths.admin_token(), token.as_bytes(), Access::Config)?;
         }
         for (kind, _) in &texts {
             files.keep();

@@ -50,10 +50,16 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     if machine.is_removed() {
         return Err(explain(JoinRefusal::Removed.into(), options, machine));
     }
-    let is_new = !has_joined(machine, &token);
+    let (is_new, invitation) = (!has_joined(machine, &token), token.key().id());
     let reachability = if is_new { admit(options, &mut installer, token).await? } else { None };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
+    }
+    // A gateway that is added to a member may have been invited under another name than the machine's node.
+    if let Some(invited) = installer.machine.roster.as_ref().and_then(|roster| roster.invitation(invitation))
+    {
+        let Grant { name, zone, .. } = invited.invitation.grant.clone();
+        (installer.outcome.name, installer.outcome.zone) = (name, zone);
     }
     describe(&mut installer, reachability, is_new);
     Ok(installer.outcome)
