@@ -163,7 +163,7 @@ def test_a_wrong_command_is_found_without_running_it(command: str) -> None:
     assert len(usage_errors(f"<!-- not run: example -->\n```sh\n{command}\n```\n")) == 1
 
 
-@pytest.mark.parametrize("command", ["false", "false && true", "false | cat", "x=$(false)", "false; true", "false # on paris"])
+@pytest.mark.parametrize("command", ["false", "false && true", "false|cat", "x=$(false)", "false; true", "false # on paris"])
 def test_a_failing_command_fails_its_page(command: str, sandbox: Sandbox) -> None:
     result = sandbox(manual_pages.script("page", f"```sh\necho first\n{command}\necho last\n```\n"))
     assert result.returncode == 1
