@@ -52,7 +52,7 @@ def setups() -> dict[str, str]:
     opened = "".join(
         f"""
         open_port {home}
-        on {home} sed -i '1i rpc_public_addr = "{home}.example.org:3901"' /etc/hayloft/storage.toml
+        on {home} sed -i '/^rpc_public_addr/s/=.*/= "{home}.example.org:3901"/' /etc/hayloft/storage.toml
         on {home} systemctl restart hayloft-storage
         healthy
         """
