@@ -61,7 +61,8 @@ def one_open_port() -> None:
     survive("all routers drop their NAT mappings", "; ".join(f"drop_mappings {home}" for home in HOMES), writers)
 
     survive("lyon opens its port and restarts", manual("Open a second port"), writers)
-    expect_routes("lyon", {("paris", "nantes"): "paris", ("lyon", "nantes"): "lyon", ("gateway", "nantes"): "lyon"})
+    expect_routes("paris", {("paris", "nantes"): "paris", ("lyon", "nantes"): "lyon", ("gateway", "nantes"): "paris"})
+    wait_for("only nantes is bridged", lambda: {target for _, target in Status("lyon").routes} == {"nantes"})
     wait_for("the warning about the bridge is gone", lambda: not Status("paris").bridge_warnings)
     survive("paris loses power", "unplug paris", [lyon, nantes], observer=None)
     survive("paris returns", "systemctl start hayloft-storage hayloft-gateway", writers)

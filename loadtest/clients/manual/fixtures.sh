@@ -50,7 +50,7 @@ package() {
     for file in /run/*.pid; do
         [ ! -e "$file" ] || power_off "$(basename "$file" .pid)"
     done
-    rm -rf /var/lib/machines
+    rm -rf /var/lib/machines /var/log/*.log
     unpack
 }
 unpack() {

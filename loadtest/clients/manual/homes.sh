@@ -114,13 +114,14 @@ unplug() {
     done
 }
 
-# Like `cluster lyon nantes`, but with a roster, and only paris has an open port.
+# Like `cluster lyon nantes`, but with a roster, and only paris has an open port. A node that lost its metadata waits the full
+# two minutes here, because only nodes on loopback may shorten that.
 three_homes() {
     local name
     package
     homes paris lyon nantes
     open_port paris
-    printf '%s\n' HAYLOFT_WORKERS_DOWN_AFTER=5s HAYLOFT_WORKERS_TOMBSTONE_SETTLE=3s >/run/hayloft-storage.env
+    echo HAYLOFT_WORKERS_DOWN_AFTER=5s >/run/hayloft-storage.env
     typed paris 'hayloft init --address paris.example.org'
     for name in lyon nantes; do
         typed paris "hayloft invite $name"
