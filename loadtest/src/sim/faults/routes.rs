@@ -41,7 +41,7 @@ pub(super) fn slow_bridge(world: &World, random: &mut StdRng) {
     let (extra, hold) = (Duration::from_millis(random.random_range(100..4_000)), hold(random));
     world.log.event(FAULT, format!("bridge {} takes {extra:?} longer for {hold:?}", world.name(bridge)));
     let delay = move |world: &World, extra| {
-        world.hosts().for_each(|host| world.network.set_extra(bridge, host, extra))
+        world.hosts().for_each(|host| world.network.set_extra(bridge, host, extra));
     };
     delay(world, extra);
     later(world, hold, move |world| delay(world, Duration::ZERO));

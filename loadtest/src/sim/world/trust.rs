@@ -68,7 +68,7 @@ impl World {
         match Roster::new(authority).with_entries(founders.iter().map(add).collect()) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new() };
-                founders.into_iter().for_each(|host| self.roster_disk(host).install(&saved));
+                for host in founders { self.roster_disk(host).install(&saved); }
             }
             Err(error) => self.fault(format!("the first roster cannot be made: {error}")),
         }
