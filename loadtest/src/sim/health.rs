@@ -47,11 +47,6 @@ pub(super) async fn check(site: &Site) {
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
     let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
-    let is_reachable = |host: HostId| !world.knobs.is_closed(host) && !world.is_gone(host);
-    if !world.storage_hosts().any(|host| is_reachable(host) && !zone.contains(&host)) {
-        site.tally("health: the zone has the only bridges");
-        return;
-    }
     // Undetected rot is a lost copy already, and no status can know of it.
     let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
     let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
@@ -69,10 +64,11 @@ pub(super) async fn check(site: &Site) {
 }
 
 /// Whether an operator would conclude that a zone can be stopped. Fewer than three copies or zones never promise that.
-fn promises_a_spare_zone(health: &ClusterHealth) -> bool {
+/// Behind NAT "healthy" does not either, because a sole bridge is only a warning: the number of tolerated failures decides.
+fn promises_a_spare_zone(health: &ClusterHealth, has_nat: bool) -> bool {
     health.redundancy.is_some_and(|r| {
         let is_replicated = r.replication_factor >= 3 && r.zones >= 3;
-        r.zone_failures_tolerated > 0 || (is_replicated && health.status == HealthStatus::Healthy)
+        r.zone_failures_tolerated > 0 || (is_replicated && !has_nat && health.status == HealthStatus::Healthy)
     })
 }
 
@@ -80,6 +76,7 @@ fn promises_a_spare_zone(health: &ClusterHealth) -> bool {
 async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let (world, gateway) = (&site.world, trial.gateway);
     let front = world.front(gateway)?;
+    let has_nat = !world.knobs.nat.closed.is_empty();
     let monitor = Monitor::new(front.membership, front.gateway, None);
     if let Some(host) = trial.loses_metadata {
         world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
@@ -102,7 +99,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         world
             .log
             .event("t", format!("status: {:?}. {} {:?}", health.status, health.summary, health.problems));
-        if promises_a_spare_zone(&health) {
+        if promises_a_spare_zone(&health, has_nat) {
             break;
         }
         if world.log.now() >= give_up {
@@ -116,7 +113,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     for host in &trial.zone {
         world.crash(*host, true, 0);
     }
-    if had_bridge && !world.knobs.nat.closed.is_empty() {
+    if had_bridge && has_nat {
         tokio::time::sleep(REROUTE).await;
     }
     let mut failed = Vec::new();

@@ -2,9 +2,9 @@
 
 mod members;
 mod nat;
+mod topology;
 
-pub(super) use members::{JoinPlan, MemberKnobs, Rival};
-pub(super) use nat::Nat;
+pub(super) use topology::{JoinPlan, MemberKnobs, Nat, Rival};
 
 use super::faults::mix::Mix;
 use super::net::HostId;

@@ -1,17 +1,10 @@
 //! What a seed decides about reachability: which nodes accept no connections from other zones.
 
-use super::{Knobs, ZONES, pick, rng};
+use super::{Knobs, Nat, ZONES, pick, rng};
 use crate::sim::faults::mix::Kind;
 use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::Options;
 use rand::RngExt as _;
-
-/// See the module's head.
-#[derive(Clone, Debug, Default)]
-pub(in crate::sim) struct Nat {
-    pub(in crate::sim) closed: Vec<HostId>,
-    pub(in crate::sim) inbound: Inbound,
-}
 
 impl Knobs {
     /// Whether a node can be dialled only from its own zone.

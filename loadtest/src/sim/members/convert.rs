@@ -1,8 +1,7 @@
 //! Converts a cluster from the secret to a roster, as `hayloft init --existing` does: one machine at a time, then the secret
 //! is retired, and then daemons restart without it.
 
-use super::pause;
-use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use super::publish::{RETRY, Signer, choose_gateway, pause, push, sign};
 use crate::sim::clients::Site;
 use crate::sim::faults::crash::crash;
 use crate::sim::log::FAULT;

@@ -19,8 +19,8 @@ use super::faults;
 use super::knobs::JoinPlan;
 use super::options::Members;
 use super::world::World;
+use publish::pause;
 use rand::RngExt as _;
-use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// For all changes to be complete, once the faults have ended.
@@ -50,11 +50,6 @@ async fn come_and_go(site: Site, plan: JoinPlan) {
         pause(world, random).await;
         start_removal(world, host);
     }
-}
-
-/// Waits for up to a third of a round.
-async fn pause(world: &World, random: &mut StdRng) {
-    tokio::time::sleep(Duration::from_millis(random.random_range(0..=world.knobs.seconds * 333))).await;
 }
 
 /// Waits for the changes that outlast a round's faults, and ends the faults that they caused themselves.

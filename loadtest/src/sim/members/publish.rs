@@ -6,11 +6,17 @@ use crate::sim::net::HostId;
 use crate::sim::world::{Standing, World};
 use hayloft_proto::roster::{Roster, Statement};
 use hayloft_proto::trust::{Trust, TrustError};
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// Before an operator repeats a command that failed.
 pub(super) const RETRY: Duration = Duration::from_millis(500);
+
+/// Waits for up to a third of a round.
+pub(super) async fn pause(world: &World, random: &mut StdRng) {
+    tokio::time::sleep(Duration::from_millis(random.random_range(0..=world.knobs.seconds * 333))).await;
+}
 
 /// Waits until a gateway runs whose roster, if it has one, fulfils `knows`.
 pub(super) async fn choose_gateway(

@@ -1,27 +1,11 @@
 //! The data and metadata disks of the simulated storage nodes.
 
-use super::World;
+use super::{Storage, World};
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::{disk, meta};
-use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// A storage node's disks, and what runs on them.
-pub(super) struct Storage {
-    pub(super) metadata: meta::memory::MemoryDisk,
-    /// Only says how much room there is for metadata.
-    pub(super) metadata_room: disk::MemoryDisk,
-    pub(super) disks: Vec<disk::MemoryDisk>,
-    /// Disks so far: each has a path of its own.
-    disks_made: usize,
-    /// Something failed that only a restart mends.
-    pub(super) restart: bool,
-    /// Bits have rotted on its disks.
-    rotten: bool,
-    pub(super) running: Arc<Mutex<Option<Running>>>,
-}
 
 impl Storage {
     pub(super) fn new(host: HostId, knobs: &Knobs) -> Self {

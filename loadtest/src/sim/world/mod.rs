@@ -9,7 +9,6 @@ mod roster_store;
 mod trust;
 
 pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
-pub(super) use trust::Promise;
 
 use super::knobs::{Knobs, ZONES, rng};
 use super::log::{FAULT, Log};
@@ -17,7 +16,6 @@ use super::net::{HostId, SimNetwork};
 use super::options::{Bug, Options};
 use super::seams::{SimClock, SimEntropy, SimTasks};
 use anyhow::Context as _;
-use disks::Storage;
 use hayloft_common::env::{Clock as _, Env};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Role as LayoutRole, StagedChanges};
@@ -26,7 +24,9 @@ use hayloft_gateway::layout::LayoutManager;
 use hayloft_proto::k2v::K2v;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::roster::SigningKey;
+use hayloft_storage::daemon::Running;
 use hayloft_storage::node::Node;
+use hayloft_storage::{disk, meta};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
@@ -48,6 +48,13 @@ pub(super) enum Standing {
     Gone,
 }
 
+/// What a member has acknowledged as saved, about another host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Promise {
+    Admitted(HostId),
+    Removed(HostId),
+}
+
 /// What all hosts have.
 struct Host {
     name: String,
@@ -63,6 +70,21 @@ struct Host {
     /// `None` while it is down.
     env: Option<Env>,
     standing: Standing,
+}
+
+/// A storage node's disks, and what runs on them.
+struct Storage {
+    metadata: meta::memory::MemoryDisk,
+    /// Only says how much room there is for metadata.
+    metadata_room: disk::MemoryDisk,
+    disks: Vec<disk::MemoryDisk>,
+    /// Disks so far: each has a path of its own.
+    disks_made: usize,
+    /// Something failed that only a restart mends.
+    restart: bool,
+    /// Bits have rotted on its disks.
+    rotten: bool,
+    running: Arc<Mutex<Option<Running>>>,
 }
 
 /// A gateway that is up.

@@ -1,6 +1,6 @@
 //! The credentials of the simulated hosts: their keys, the secret, the root key and the first roster.
 
-use super::{RosterDisk, Standing, World};
+use super::{Promise, RosterDisk, Standing, World};
 use crate::sim::knobs::rng;
 use crate::sim::net::HostId;
 use crate::sim::options::Bug;
@@ -13,13 +13,6 @@ use rand::RngExt as _;
 use std::sync::Arc;
 
 const SECRET: [u8; 32] = [7; 32];
-
-/// What a member has acknowledged as saved, about another host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sim) enum Promise {
-    Admitted(HostId),
-    Removed(HostId),
-}
 
 impl World {
     pub(in crate::sim) fn root_key(&self) -> SigningKey {
@@ -68,7 +61,9 @@ impl World {
         match Roster::new(authority).with_entries(founders.iter().map(add).collect()) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new() };
-                for host in founders { self.roster_disk(host).install(&saved); }
+                for host in founders {
+                    self.roster_disk(host).install(&saved);
+                }
             }
             Err(error) => self.fault(format!("the first roster cannot be made: {error}")),
         }

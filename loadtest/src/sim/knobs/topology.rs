@@ -1,0 +1,70 @@
+//! The settings of a run that concern membership and reachability.
+
+use crate::sim::net::{HostId, Inbound};
+use crate::sim::options::Members;
+
+/// The nodes that accept no connections from other zones.
+#[derive(Clone, Debug, Default)]
+pub(in crate::sim) struct Nat {
+    pub(in crate::sim) closed: Vec<HostId>,
+    pub(in crate::sim) inbound: Inbound,
+}
+
+/// How the hosts know each other as members, and which of them join and leave.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct MemberKnobs {
+    pub(in crate::sim) kind: Members,
+    /// A node that accepts connections from everywhere, and is the registrar of all invitations.
+    pub(in crate::sim) anchor: HostId,
+    /// Nodes that the roster allows only to be bridges.
+    pub(in crate::sim) bridges: Vec<HostId>,
+    /// Nodes that never get a role in the layout: the bridges, and those that join only to be removed again.
+    pub(in crate::sim) without_data: Vec<HostId>,
+    pub(in crate::sim) joins: Vec<JoinPlan>,
+}
+
+/// One invitation, and the machines that try to use it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) struct JoinPlan {
+    pub(in crate::sim) applicant: HostId,
+    pub(in crate::sim) rival: Option<(HostId, Rival)>,
+    /// The machine that is admitted is removed again later.
+    pub(in crate::sim) leaves: bool,
+}
+
+/// When a second machine presents the same token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Rival {
+    AtOnce,
+    /// After the first has joined and the registrar has restarted.
+    Later,
+}
+
+impl Default for MemberKnobs {
+    fn default() -> Self {
+        Self {
+            kind: Members::Secret,
+            anchor: 0,
+            bridges: Vec::new(),
+            without_data: Vec::new(),
+            joins: Vec::new(),
+        }
+    }
+}
+
+impl JoinPlan {
+    pub(in crate::sim) fn hosts(self) -> impl Iterator<Item = HostId> {
+        [self.applicant].into_iter().chain(self.rival.map(|(host, _)| host))
+    }
+}
+
+impl MemberKnobs {
+    pub(in crate::sim) fn starts_with_roster(&self) -> bool {
+        matches!(self.kind, Members::Roster | Members::Joining)
+    }
+
+    /// Whether a host is not a member at first.
+    pub(in crate::sim) fn joins_later(&self, host: HostId) -> bool {
+        self.joins.iter().flat_map(|plan| plan.hosts()).any(|other| other == host)
+    }
+}
