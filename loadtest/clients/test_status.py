@@ -9,6 +9,7 @@ import pathlib
 import shutil
 import socket
 import subprocess
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -20,6 +21,8 @@ from metrics import scrape
 from ports import free_port
 
 TOKEN = "a-token-for-the-status-tests"
+# Longer than a node takes to report a link as one-way.
+ONE_WAY_SECS = 32
 
 
 class Site:
@@ -200,7 +203,7 @@ def closed() -> Iterator[str]:
         yield f"127.0.0.1:{held.getsockname()[1]}"
 
 
-def test_a_port_that_is_not_forwarded_is_named_on_all_sides(site: Site, closed: str) -> None:
+def test_a_node_whose_port_is_not_forwarded_is_reached_through_the_others(site: Site, closed: str) -> None:
     site.add_node("paris")
     site.add_node("lyon")
     site.add_node("hidden", public=closed)
@@ -210,15 +213,14 @@ def test_a_port_that_is_not_forwarded_is_named_on_all_sides(site: Site, closed: 
     for name, node in ids.items():
         site.text("layout", "assign", node, "-z", name, "-c", "1G")
     site.text("layout", "apply", "--version", "1")
-    problem = f"({ids['hidden'][:8]}) reaches us, but we cannot reach it at {closed}."
     for gateway in ("gateway", "outside"):
-        wait_for(lambda gateway=gateway: problem in str(site.health(gateway).get("problems")), 90)
+        wait_for(lambda gateway=gateway: site.health(gateway)["status"] == "healthy")
+    time.sleep(ONE_WAY_SECS)
+    for gateway in ("gateway", "outside"):
         status = site.text("status", gateway=gateway)
-        assert "UNREACHABLE" in status and "Forward that port" in status and "Connection refused" in status
-        assert "2 of 3 serving" in status and "DOWN" not in status
-    wait_for(lambda: "the peer cannot reach this node" in site.log("hidden"))
-    assert site.says("hidden").startswith("unreachable")
-    wait_for(lambda: "this node cannot reach it" in site.log("paris"))
+        assert "3 of 3 serving" in status and "reversed" in status and "Problems" not in status, status
+    assert "this gateway" in site.text("status", gateway="outside")
+    assert "cannot reach" not in site.log("hidden") + site.log("paris")
 
 
 def test_a_replaced_node_can_be_forgotten_and_may_return(site: Site) -> None:
