@@ -155,6 +155,11 @@ def killed_at_sync(number: int, *words: Word) -> bool:
     return result.returncode != 0
 
 
+def kill_until_done(*words: Word) -> None:
+    """Repeats a command on one machine, and kills it one fsync later each time."""
+    assert next(number for number in itertools.count(1) if not killed_at_sync(number, *words)) > 3
+
+
 def test_three_machines_share_data_and_a_recovered_one_reads_it(new: NewMachine) -> None:
     first, lyon, nantes = new("paris"), new("lyon"), new("nantes")
     created = first.init("--capacity", "1G")
@@ -217,6 +222,7 @@ def test_nodes_find_a_recovered_machine_at_the_old_address(new: NewMachine) -> N
     parsed(hayloft(*recover, *lyon.options()))
     lyon.start()
     assert fetch(lyon, key) == body and lyon.config("storage").read_text() == before
+    assert [bool(member["gateway"]) for member in lyon.ctl("machines")["machines"] if member["name"] == "lyon"] == [True]
 
 
 def test_a_bad_token_leaves_nothing(paris: Machine, new: NewMachine) -> None:
@@ -527,3 +533,47 @@ def test_a_cluster_is_converted_under_load(own_cluster: Cluster, new: NewMachine
     parsed(hayloft(*recover, "--cluster-id", first["clusterId"]))
     spare.start()
     wait_for(lambda: spare.nodes_up() == 3)
+
+
+@needs_strace
+def test_an_interrupted_conversion_continues_and_the_secret_can_be_deleted(new: NewMachine) -> None:
+    machine = new("paris")
+    install_package(machine)
+    for daemon in ["storage", "gateway"]:
+        text = machine.config(daemon).read_text().replace('= "/', f'= "{machine.dir}/')
+        text = text.replace("127.0.0.1:3901", machine.address).replace("[::]:3900", f"127.0.0.1:{machine.s3_port}")
+        ports = f'rpc_bind_addr = "{machine.address}"\nadmin.api_bind_addr = "127.0.0.1:{machine.metrics_port}"\n'
+        machine.config(daemon).write_text(text.replace(":3903", f":{machine.admin_port}") + ports * (daemon == "storage"))
+    machine.launch()
+    machine.ctl("layout", "init", "--nodes", "1", "--timeout", "1m")
+    machine.start()
+    key, body = store(machine)
+
+    key_file: list[Word] = ["--recovery-key-file", machine.recovery_key]
+    convert: list[Word] = ["init", "--existing", "--prefix", machine.dir, *key_file, "--json"]
+    kill_until_done(*convert)
+    env, log = fake_systemd(machine)
+    log.with_name("start.hayloft-gateway").touch()
+    assert parsed(hayloft(*convert, env=env))["changes"] == ["restarted hayloft-gateway"]
+    assert log.read_text() == "restart hayloft-gateway\n"
+    machine.stop()
+    machine.start()
+    assert not parsed(hayloft(*convert, env=env))["changed"]
+    wait_for(lambda: hayloft(*convert, "--finish").returncode == 0)
+    assert [bool(member["node"] and member["gateway"]) for member in machine.ctl("machines")["machines"]] == [True]
+
+    said = hayloft("init", "--existing", "--finish", "--prefix", machine.dir).stdout
+    for daemon, line in [("storage", re.findall("roster_file = .*", said)[0]), ("gateway", "")]:
+        machine.config(daemon).write_text(re.sub("rpc_secret_file = .*", line, machine.config(daemon).read_text()))
+    (machine.dir / "etc/hayloft/rpc_secret").unlink()
+    machine.stop()
+    machine.start()
+    assert fetch(machine, key) == body
+    new("lyon").join(machine.invite("lyon"))
+    wait_for(lambda: machine.nodes_up() == 2)
+
+    spare = new("spare")
+    recover: list[Word] = ["recover", "--peer", machine.address, *key_file, *spare.options()]
+    kill_until_done(*recover, "--cluster-id", machine.ctl("machines")["clusterId"])
+    spare.start()
+    assert fetch(spare, key) == body

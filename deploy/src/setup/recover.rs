@@ -107,8 +107,15 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
     let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
     let base =
         options.name.clone().or(node.map(|node| node.name.clone())).unwrap_or_else(names::of_this_host);
+    // A gateway beside a surviving node shares its name, so that `hayloft remove` removes the whole machine.
+    let namesakes = machine.roster.iter().flat_map(Roster::members).filter(|member| member.name == base);
+    let is_shared = node.is_some_and(|node| namesakes.eq([node]));
     Grant {
-        name: names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS]),
+        name: if is_shared {
+            base.clone()
+        } else {
+            names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS])
+        },
         zone: options.zone.clone().or(node.map(|node| node.zone.clone())).unwrap_or(base),
         storage: true,
         gateway: true,
