@@ -89,6 +89,13 @@ class Machine:
         self.start()
         return outcome
 
+    def join_closed(self, token: str, closed_address: str, *words: Word) -> None:
+        """Joins and starts as a machine that nobody can dial, not even through the local socket."""
+        parsed(hayloft("join", token, *self.options(), "--address", closed_address, "--json", *words))
+        config = self.config("storage")
+        config.write_text("rpc_local_socket = false\n" + config.read_text())
+        self.start()
+
     def start(self) -> None:
         """Starts the configured daemons that do not run, and waits until they are up."""
         for daemon in ["storage", "gateway"]:

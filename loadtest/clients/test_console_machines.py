@@ -91,13 +91,13 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     press(dialog, "Copy the join command")
     assert page.evaluate("navigator.clipboard.readText()") == f"sudo hayloft join {token}"
-    new("lyon").join(token, "--capacity", "1G", "--address", closed_address)
+    new("lyon").join_closed(token, closed_address, "--capacity", "1G")
     expect(dialog).to_contain_text("lyon has joined. Reached through paris.", timeout=SLOW)
     expect(dialog.get_by_text(token)).to_be_hidden()
     press(dialog, "Close")
 
     dialog = add(page, "nantes")
-    new("nantes").join(command(dialog)[1], "--capacity", "1G", "--address", closed_address)
+    new("nantes").join_closed(command(dialog)[1], closed_address, "--capacity", "1G")
     expect(dialog.get_by_role("link", name="Review the layout with 3 copies")).to_be_visible(timeout=SLOW)
     check_page(page, "machine-joined")
     apply_layout(page, "3 copies")
