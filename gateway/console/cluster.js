@@ -129,7 +129,7 @@ function nodeDetail(node, health) {
       h(
         "p",
         { class: "bad" },
-        "Its machine was removed, but it still has a role. Its copies are unavailable until a layout without it is applied.",
+        "Its machine was removed, but it still has a role. To restore the missing copies, apply a layout without it.",
       ),
       manualLink("layout#remove-a-machine", "Finish the removal"),
     );

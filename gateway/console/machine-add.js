@@ -36,7 +36,7 @@ function exposure({ gateway, bridgeOnly }) {
     ? "Whoever controls a gateway can read, change and delete all data."
     : bridgeOnly
       ? "Its host sees the members' names and addresses and the amount of traffic, but no objects or keys."
-      : "Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys. Encrypt private data in the client.";
+      : "Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys, and could destroy data. Encrypt private data in the client.";
   return h("p", {}, h("strong", {}, "What the host can see. "), text, " ", manualLink("security", "Security model"));
 }
 
@@ -132,7 +132,7 @@ function follow(session, invitation) {
 export function addMachine(session, changed) {
   const fields = [
     { name: "name", label: "Name", required: true, hint: "Letters, digits, hyphens, underscores and dots." },
-    { name: "zone", label: "Zone", hint: "The site where it stands. The default is its name." },
+    { name: "zone", label: "Zone", hint: "The site, such as a home. The default is the machine's name." },
     choices("kind", "Kind", KINDS),
   ];
   ask({ title: "Add a machine", fields, action: "Continue" }, async ({ name = "", zone = "", kind }) => {

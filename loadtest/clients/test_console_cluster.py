@@ -73,7 +73,7 @@ def test_nothing_overlaps_in_the_picture(home: Cluster, operator: BrowserContext
         for i, zone in enumerate(zones)
         for j in range(1 + 2 * (i % 2))
     ]
-    links = [{"zones": pair, "isUp": True, "rttMs": 123} for pair in itertools.combinations(zones, 2)]
+    links = [{"zones": pair, "isUp": True, "rttMs": 123, "via": ["00" * 32]} for pair in itertools.combinations(zones, 2)]
     topology = {"gateways": [], "links": links}
     page = with_responses(home, operator, GetClusterStatus={"nodes": nodes}, GetClusterTopology=topology)
     expect(page.locator(".zone h3")).to_have_text(zones)
@@ -123,6 +123,19 @@ def test_a_cluster_with_a_secret_explains_adding_a_node(home: Cluster, operator:
     expect(page.get_by_role("dialog")).to_contain_text("Give it the cluster secret")
     page.get_by_role("link", name="Convert to a roster").click()
     expect(page.locator(".manual .wanted")).to_contain_text("Convert to a roster")
+    page.close()
+
+
+def test_an_unfinished_conversion_names_who_uses_the_secret(home: Cluster, operator: BrowserContext) -> None:
+    machine = {"name": "<b>paris", "zone": "paris", "node": "ab" * 32, "gateway": None, "isUp": True}
+    user = {"id": "cd" * 32, "hostname": "<i>lyon", "isGateway": False}
+    roster = {"roster": "AA==", "secretRetired": False, "machines": [machine], "invitations": [], "usingSecret": [user]}
+    page = with_responses(home, operator, GetRoster=roster)
+    page.get_by_role("link", name="Nodes", exact=True).click()
+    expect(page.get_by_role("table", name="Machines")).to_contain_text("<b>paris")
+    expect(page.get_by_text("Not in the roster: <i>lyon (node).")).to_be_visible()
+    expect(page.get_by_role("button", name="Add a machine")).to_have_count(0)
+    check_page(page, "conversion")
     page.close()
 
 

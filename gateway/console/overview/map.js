@@ -64,7 +64,10 @@ function linkBetween(links, a, b) {
   const link = links.find(({ zones }) => zones.includes(a.name) && zones.includes(b.name));
   if (link?.isUp === false || !a.state.isUp || !b.state.isUp) return { kind: "bad", text: "No link" };
   return typeof link?.rttMs === "number"
-    ? { kind: "up", text: `${latency(link.rttMs)}${link.via?.length ? ", bridged" : ""}` }
+    ? {
+        kind: "up",
+        text: [latency(link.rttMs), link.via?.length ? h("small", { class: "bridged" }, " bridged") : null],
+      }
     : { kind: "unknown", text: "Not measured" };
 }
 
