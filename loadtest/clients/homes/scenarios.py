@@ -1,5 +1,6 @@
 """Inside the sandbox: the faults and checks of test_homes.py. Lines that begin with `measured:` report recovery times."""
 
+import os
 import pathlib
 import re
 import shlex
@@ -9,6 +10,7 @@ import time
 from homes.cluster import INLINE, SEVERAL_BLOCKS, Gateway, Status, Writer, shell, wait_for
 from homes.script import manual
 
+NOTES = pathlib.Path(os.environ["NOTES"])
 HOMES = ["paris", "lyon", "nantes"]
 CUT_OFF_SECONDS = 10
 
@@ -75,7 +77,7 @@ def remove_nantes(nantes: Writer, others: list[Writer]) -> None:
     began = time.monotonic()
     shell(manual("Remove a machine"))
     removed, failures = time.monotonic(), nantes.failures
-    printed = re.findall(r"(?m)^ +(hayloft [^#\n]*)", pathlib.Path("/run/notes/output").read_text())
+    printed = re.findall(r"(?m)^ +(hayloft [^#\n]*)", (NOTES / "output").read_text())
     assert printed, "`remove` names no command that finishes the layout change"
     wait_for("writes through nantes fail", lambda: nantes.failures > failures + 5, 40)
     survive("the layout change finishes", "\n".join(f"typed paris {shlex.quote(line)}" for line in printed), others)

@@ -31,13 +31,20 @@ read_all() {{
     timed "$1-large" "photos/large-[1-{rounds}]"
     timed "$1-small" "photos/small-[1-{requests}]"
 }}
+sent() {{ on internet ip -json -statistics link | json "sum(link['stats64']['tx']['bytes'] for link in j)"; }}
+is_quiet() {{
+    local before=$(sent)
+    sleep 1
+    [ $(($(sent) - before)) -lt 200000 ]
+}}
+eventually is_quiet
 head -c 1024 /dev/urandom >/run/small
 timed put-small "photos/small-[1-{requests}]" -T /run/small
 for round in $(seq {rounds}); do
     head -c {large} /dev/urandom >/run/large
     timed put-large "photos/large-$round" -T /run/large
     # The third copy may follow after the reply, and would slow the next request.
-    eventually hayloft verify
+    eventually is_quiet
 done
 read_all get
 on lyon systemctl stop hayloft-storage
