@@ -9,6 +9,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import BIN, Cluster, has_ended, wait_for
 from console_http import admin
+from machines import hayloft
 from old_stores import client, policy, statement
 from test_import_rights import SECRET, Export
 from test_rolling import programs_of
@@ -188,3 +189,12 @@ def test_an_upgrade_enables_capabilities_with_the_last_member(own_cluster: Clust
     assert put("k2v:*") == ""
     s3.delete_bucket_policy(Bucket=bucket)
     assert OLD_GATEWAY in put()
+
+
+def test_an_upgrade_from_0_2_must_be_finished_before_the_conversion_to_a_roster(mixed: Cluster, tmp_path: pathlib.Path) -> None:
+    config = pathlib.Path(mixed.info["config"][mixed.processes("gateway")[0]["name"]])
+    before = config.read_text()
+    result = hayloft("init", "--existing", "--config", config, "--prefix", tmp_path, "--recovery-key-file", tmp_path / "key")
+    assert result.returncode == 1 and OLD_GATEWAY in result.stderr, result.stderr
+    assert config.read_text() == before
+    assert not list(pathlib.Path(mixed.processes("storage")[0]["dir"]).rglob("roster"))
