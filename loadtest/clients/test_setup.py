@@ -29,19 +29,6 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give fi
 needs_strace = pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 
 
-@pytest.fixture
-def new(tmp_path: pathlib.Path) -> Iterator[NewMachine]:
-    made: list[Machine] = []
-
-    def make(name: str) -> Machine:
-        made.append(Machine(tmp_path / name))
-        return made[-1]
-
-    yield make
-    for machine in made:
-        machine.stop()
-
-
 @pytest.fixture(scope="module")
 def paris(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
     """A cluster for tests that only invite machines."""
