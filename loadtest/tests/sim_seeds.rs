@@ -2,12 +2,14 @@
 //! (`seeds/planted.txt`). `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
 use clap::ValueEnum;
-use hayloft_loadtest::sim::{Bug, Options, Workload, simulate};
+use hayloft_loadtest::sim::{Bug, Members, Options, Workload, simulate};
 use std::process::Command;
 
 /// Seeds that run each time, and for how many virtual seconds. The first runs with all tests.
 const FIRST: u64 = 1_000;
 const OTHERS: std::ops::Range<u64> = 1_001..1_006;
+/// A seed that plans a second machine for a token, and a removal.
+const JOINING: u64 = 0;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
@@ -71,6 +73,19 @@ fn versions_stay_until_they_are_deleted() {
 #[test]
 fn items_keep_what_nobody_has_seen_and_pollers_miss_nothing() {
     items(FIRST);
+}
+
+#[test]
+fn machines_join_and_are_removed_behind_nat() {
+    let options = Options { members: Some(Members::Joining), nat: Some(true), ..options(JOINING) };
+    let done = ["put: ok", "join: admitted", "join: token was used", "removal: cut off", "roles: refused"];
+    passes(options, " --members joining --nat true", &done);
+}
+
+#[test]
+fn a_cluster_is_converted_from_the_secret_under_load() {
+    let options = Options { members: Some(Members::Conversion), ..options(FIRST) };
+    passes(options, " --members conversion", &["put: ok", "conversion: done", "roles: refused"]);
 }
 
 #[test]
