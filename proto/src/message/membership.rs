@@ -250,7 +250,8 @@ message!(Exchange => ExchangeReply, 40, Small, epoch: false, from: Members);
 message!(StageChanges => StagedChanges, 41, Small, epoch: false, from: Gateways);
 message!(PrepareLayout => PrepareReply, 42, Small, epoch: false, from: Layout);
 message!(AcceptLayout => AcceptReply, 43, Small, epoch: false, from: Layout);
-message!(LearnLayout => (), 44, Small, epoch: false, from: Layout);
+// Part of gossip, whose replies carry layouts too. A node that is behind may not know the sender's role yet.
+message!(LearnLayout => (), 44, Small, epoch: false, from: Members);
 message!(ReadInventory => Inventory, 45, Small, epoch: false, from: Gateways);
 message!(ReadStatus => NodeStatus, 46, Small, epoch: false, from: Gateways);
 message!(ReadReport => NodeReport, 47, Small, epoch: false, from: Gateways);
