@@ -11,6 +11,7 @@ import pathlib
 import secrets
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -26,7 +27,7 @@ BIN = pathlib.Path(os.environ.get("HAYLOFT_BIN", ROOT / "target" / "quick"))
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 AWS = [sys.executable, "-m", "awscli"]
 # The files that take longest or wait most. They go first, so that no core is idle at the end.
-LONGEST = "manual homes acme k2v_client access_matrix console_cluster console_objects console_buckets console_access console sdks failures origin nights zones tools conditions k2v versions rolling failed_sync".split()
+LONGEST = "manual homes acme k2v_client access_matrix console_machines console_cluster console_objects console_buckets console_access console sdks failures origin nights zones tools conditions k2v versions rolling failed_sync".split()
 
 # The SDKs' models are millions of objects that stay; looking through them again and again takes a tenth of Python's time.
 gc.set_threshold(100_000)
@@ -189,6 +190,30 @@ def own_cluster(tmp_path):
     own = Cluster(tmp_path)
     yield own
     own.stop()
+
+
+@pytest.fixture
+def new(tmp_path):
+    """Makes a `Machine` of the given name, and stops it after the test."""
+    from machines import Machine  # That module imports this one.
+
+    made = []
+
+    def make(name):
+        made.append(Machine(tmp_path / name))
+        return made[-1]
+
+    yield make
+    for machine in made:
+        machine.stop()
+
+
+@pytest.fixture
+def closed_address():
+    """An address that refuses connections, like a port that is not forwarded."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"
 
 
 @pytest.fixture

@@ -34,13 +34,21 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     anyhow::ensure!(
         !machine.is_removed(),
         "this machine was removed from its cluster. {}",
-        machine.start_over()
+        machine.renew_keys(false)
     );
     if let Some(roster) = &machine.roster
         && options.cluster_id.is_some_and(|id| id != roster.authority().cluster)
     {
         let (cluster, advice) = (roster.authority().cluster, machine.start_over());
         anyhow::bail!("this machine is set up for cluster {cluster}, not for that of --cluster-id. {advice}");
+    }
+    if let Some((roster, file)) = machine.roster.as_ref().zip(options.recovery_key_file.as_deref())
+        && machine.gateway.config.is_some()
+        && file.exists()
+    {
+        // Without a peer, an earlier run could not notice a wrong key.
+        new_key::check(&recovery_key::read(Some(file))?, roster.authority())
+            .map_err(|error| anyhow::anyhow!("{error}. {}", machine.start_over()))?;
     }
     let peers: Vec<String> =
         options.peer.iter().map(|peer| peer.with_default_port(DEFAULT_RPC_PORT)).collect();
@@ -79,7 +87,7 @@ async fn enrol(
     let authority =
         Authority { cluster: options.cluster_id.unwrap_or(key.authority().cluster), ..key.authority() };
     let mut roster = known.unwrap_or_else(|| Roster::new(authority));
-    if roster.member(gateway.id()).is_none() {
+    if keys.iter().any(|id| roster.member(id).is_none()) {
         roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
     }
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
@@ -99,8 +107,15 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
     let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
     let base =
         options.name.clone().or(node.map(|node| node.name.clone())).unwrap_or_else(names::of_this_host);
+    // A gateway beside a surviving node shares its name, so that `hayloft remove` removes the whole machine.
+    let namesakes = machine.roster.iter().flat_map(Roster::members).filter(|member| member.name == base);
+    let is_shared = node.is_some_and(|node| namesakes.eq([node]));
     Grant {
-        name: names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS]),
+        name: if is_shared {
+            base.clone()
+        } else {
+            names::with_suffix(&base, &gateway.id().short()[..SUFFIX_DIGITS])
+        },
         zone: options.zone.clone().or(node.map(|node| node.zone.clone())).unwrap_or(base),
         storage: true,
         gateway: true,

@@ -1,5 +1,6 @@
 """Inside the sandbox: the faults and checks of test_homes.py. Lines that begin with `measured:` report recovery times."""
 
+import os
 import pathlib
 import re
 import shlex
@@ -9,6 +10,7 @@ import time
 from homes.cluster import INLINE, SEVERAL_BLOCKS, Gateway, Status, Writer, shell, wait_for
 from homes.script import manual
 
+NOTES = pathlib.Path(os.environ["NOTES"])
 HOMES = ["paris", "lyon", "nantes"]
 CUT_OFF_SECONDS = 10
 
@@ -61,7 +63,8 @@ def one_open_port() -> None:
     survive("all routers drop their NAT mappings", "; ".join(f"drop_mappings {home}" for home in HOMES), writers)
 
     survive("lyon opens its port and restarts", manual("Open a second port"), writers)
-    expect_routes("lyon", {("paris", "nantes"): "paris", ("lyon", "nantes"): "lyon", ("gateway", "nantes"): "lyon"})
+    expect_routes("paris", {("paris", "nantes"): "paris", ("lyon", "nantes"): "lyon", ("gateway", "nantes"): "paris"})
+    wait_for("only nantes is bridged", lambda: {target for _, target in Status("lyon").routes} == {"nantes"})
     wait_for("the warning about the bridge is gone", lambda: not Status("paris").bridge_warnings)
     survive("paris loses power", "unplug paris", [lyon, nantes], observer=None)
     survive("paris returns", "systemctl start hayloft-storage hayloft-gateway", writers)
@@ -74,7 +77,7 @@ def remove_nantes(nantes: Writer, others: list[Writer]) -> None:
     began = time.monotonic()
     shell(manual("Remove a machine"))
     removed, failures = time.monotonic(), nantes.failures
-    printed = re.findall(r"(?m)^ +(hayloft [^#\n]*)", pathlib.Path("/run/notes/output").read_text())
+    printed = re.findall(r"(?m)^ +(hayloft [^#\n]*)", (NOTES / "output").read_text())
     assert printed, "`remove` names no command that finishes the layout change"
     wait_for("writes through nantes fail", lambda: nantes.failures > failures + 5, 40)
     survive("the layout change finishes", "\n".join(f"typed paris {shlex.quote(line)}" for line in printed), others)
