@@ -154,6 +154,38 @@ mod tests {
         assert_eq!(after_lost_metadata(|_| {}), Some(Vec::new()));
     }
 
+    /// The nodes 1 and 2 are behind NAT. Zone 0, with the nodes 0 and 3, is stopped as soon as the status allows it.
+    fn without_two_bridges(has_third: bool) -> Option<Vec<String>> {
+        let change = |knobs: &mut Knobs| {
+            (knobs.victims, knobs.roles, knobs.nat.closed) = (None, 4, vec![1, 2]);
+            knobs.gateways[0].zone = 1;
+            knobs.add_node(0, 0);
+            if has_third {
+                knobs.add_bridge(2, 0);
+            }
+        };
+        on_a_changed_cluster((None, &[Duration::ZERO], true), change, |site| async move {
+            for key in site.keys() {
+                assert!(site.put("t", 0, &key, 100, 0).await);
+            }
+            run(
+                &site,
+                &Trial { gateway: 0, loses_metadata: None, zone: vec![0, 3], wait: WAIT, tamper: |_| {} },
+            )
+            .await
+        })
+    }
+
+    #[test]
+    fn a_zone_with_bridges_can_be_lost_if_there_is_one_elsewhere() {
+        assert_eq!(without_two_bridges(true), Some(Vec::new()));
+    }
+
+    #[test]
+    fn no_zone_failure_is_promised_while_one_zone_has_all_bridges() {
+        assert_eq!(without_two_bridges(false), None);
+    }
+
     #[test]
     fn a_status_that_counts_every_connected_node_as_a_copy_is_caught() {
         let failed = after_lost_metadata(|facts| {

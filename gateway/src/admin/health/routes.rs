@@ -35,25 +35,36 @@ fn dialled_by(facts: &Facts, from: Option<NodeId>) -> Option<BTreeSet<NodeId>> {
     Some(links.iter().filter(|link| link.connected && link.via.is_none()).map(|link| link.id).collect())
 }
 
-/// For each bridge that is a single point of failure, the pairs that would have no route without it.
+/// The routes that need a third node, each with the other bridges that it could use.
 ///
 /// Two members have a route if one dials the other, or if both dial the same third node.
-pub(super) fn sole_bridges(facts: &Facts) -> BTreeMap<NodeId, Vec<Pair>> {
+fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
     let routes = bridged_routes(facts);
     let ends: BTreeSet<Option<NodeId>> =
         routes.iter().flat_map(|route| [route.from, Some(route.to)]).collect();
     let dialled: BTreeMap<_, _> =
         ends.into_iter().filter_map(|end| Some((end, dialled_by(facts, end)?))).collect();
     let is_bridge_only = |id: NodeId| facts.nodes.get(&id).is_some_and(|node| node.bridge_only);
-    let mut sole: BTreeMap<NodeId, Vec<Pair>> = BTreeMap::new();
+    let mut found = Vec::new();
     for BridgedRoute { from, to, via } in routes {
         let (Some(ours), Some(theirs)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };
-        let has_other_route = from.is_some_and(|from| from == via || theirs.contains(&from))
-            || ours.intersection(theirs).any(|bridge| *bridge != via);
+        let needs_no_bridge = from.is_some_and(|from| from == via || theirs.contains(&from));
         // This gateway fails together with a bridge on its own machine, and nobody needs to reach a mere bridge.
         let is_irrelevant = is_bridge_only(to)
             || from.map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.beside), is_bridge_only);
-        if !has_other_route && !is_irrelevant {
+        if !needs_no_bridge && !is_irrelevant {
+            let others = ours.intersection(theirs).copied().filter(|bridge| *bridge != via).collect();
+            found.push((BridgedRoute { from, to, via }, others));
+        }
+    }
+    found
+}
+
+/// For each bridge that is a single point of failure, the pairs that would have no route without it.
+pub(super) fn sole_bridges(facts: &Facts) -> BTreeMap<NodeId, Vec<Pair>> {
+    let mut sole: BTreeMap<NodeId, Vec<Pair>> = BTreeMap::new();
+    for (BridgedRoute { from, to, via }, others) in alternatives(facts) {
+        if others.is_empty() {
             sole.entry(via).or_default().push((from, to));
         }
     }
@@ -69,11 +80,13 @@ pub(super) fn list_ends(facts: &Facts, pairs: &[Pair]) -> String {
     format!("{} and {last}", names.join(", "))
 }
 
-/// Whether one zone's failure would also separate nodes of the layout in other zones.
+/// Whether one zone's failure would also separate nodes of the layout in other zones, because it holds all their bridges.
 pub(super) fn zone_holds_sole_bridge(facts: &Facts) -> bool {
-    sole_bridges(facts).iter().any(|(bridge, pairs)| {
-        let Some(zone) = facts.zone(*bridge) else { return false };
+    alternatives(facts).into_iter().any(|(BridgedRoute { from, to, via }, others)| {
+        let Some(zone) = facts.zone(via) else { return false };
         let survives = |id: NodeId| facts.zone(id).is_some_and(|other| other != zone);
-        pairs.iter().any(|(from, to)| from.is_some_and(survives) && survives(*to))
+        from.is_some_and(survives)
+            && survives(to)
+            && others.iter().all(|other| facts.zone(*other) == Some(zone))
     })
 }
