@@ -52,6 +52,8 @@ impl Knobs {
         let drawn =
             match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
                 _ if options.bug.is_some_and(Bug::needs_joining) => Joining,
+                // A run that looks for another bug must not fail for a reason of membership.
+                _ if options.bug.is_some() => Secret,
                 // Turmoil needs exactly one spare node for each node in the layout.
                 Joining if self.turmoil => Roster,
                 drawn => drawn,

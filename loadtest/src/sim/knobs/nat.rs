@@ -13,7 +13,7 @@ impl Knobs {
     }
 
     pub(super) fn has_nat(options: &Options) -> bool {
-        options.nat.unwrap_or_else(|| rng(options.seed, "has NAT").random_bool(0.4))
+        options.nat.unwrap_or_else(|| options.bug.is_none() && rng(options.seed, "has NAT").random_bool(0.4))
     }
 
     /// Two zones or all three are behind NAT. The anchor's port is forwarded.
