@@ -9,7 +9,7 @@ use std::process::Command;
 const FIRST: u64 = 1_000;
 const OTHERS: std::ops::Range<u64> = 1_001..1_006;
 /// A seed that plans a second machine for a token, and a removal.
-const JOINING: u64 = 0;
+const JOINING: u64 = 1;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
