@@ -80,7 +80,7 @@ unpack_proxies() {
 client_tools() {
     step "tools of the client tests"
     local missing=()
-    for tool in rclone s3cmd restic pebble npm; do
+    for tool in rclone s3cmd restic pebble strace npm; do
         command -v $tool >/dev/null || missing+=("$tool")
     done
     # The routers of the tests with several homes. Installing nftables enables no firewall.
