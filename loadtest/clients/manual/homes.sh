@@ -114,6 +114,8 @@ unplug() {
     done
 }
 
+has_bridged_route() { admin status | json "bool(j.get('routes'))"; }
+
 # Like `cluster lyon nantes`, but with a roster, and only paris has an open port. A node that lost its metadata waits the full
 # two minutes here, because only nodes on loopback may shorten that.
 three_homes() {
