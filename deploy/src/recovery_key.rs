@@ -1,6 +1,6 @@
 //! Reads the recovery key from a file, the environment or the terminal. It is never an argument, which other users could see.
 
-use hayloft_common::config::read_secret_file;
+use hayloft_common::config::{SecretError, read_secret_file};
 use hayloft_proto::roster::{RecoveryKey, TextError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
@@ -20,6 +20,8 @@ pub enum RecoveryKeyError {
     Missing,
     #[error("{0}")]
     File(String),
+    #[error("other users of this machine can read the recovery key in {0}: run `chmod 600 {0}`")]
+    Exposed(String),
     #[error("cannot read the recovery key from the terminal: {0}")]
     Terminal(io::Error),
     #[error("{origin}: {reason}")]
@@ -29,8 +31,10 @@ pub enum RecoveryKeyError {
 /// The key in `file`, or else in [`VARIABLE`], or else typed at a prompt. Blocks until it is typed.
 pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
     let (origin, text) = if let Some(file) = file {
-        let text =
-            read_secret_file(file, false).map_err(|error| RecoveryKeyError::File(error.to_string()))?;
+        let text = read_secret_file(file, false).map_err(|error| match error {
+            SecretError::WorldReadable { .. } => RecoveryKeyError::Exposed(file.display().to_string()),
+            other => RecoveryKeyError::File(other.to_string()),
+        })?;
         (file.display().to_string(), text)
     } else if let Some(value) = std::env::var_os(VARIABLE).filter(|value| !value.is_empty()) {
         (VARIABLE.to_owned(), value.to_string_lossy().into_owned())
@@ -68,6 +72,8 @@ mod tests {
         let (file, key) = (dir.path().join("key"), RecoveryKey::new([7; 20]));
         assert!(matches!(read(Some(&file)), Err(RecoveryKeyError::File(_))));
         std::fs::write(&file, key.to_text() + "\n").unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(matches!(read(Some(&file)), Err(RecoveryKeyError::Exposed(_))));
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).unwrap();
         assert_eq!(read(Some(&file)).unwrap(), key);
         std::fs::write(&file, &key.to_text()[1..]).unwrap();

@@ -144,7 +144,12 @@ def test_three_homes_are_added_and_one_is_removed(paris: Machine, new: NewMachin
     refused(paris.run("layout", "apply", "--copies", "3"), "3 copies need 3 storage nodes")
     refused(paris.run("layout", "apply", "--copies", "2", "--version", "9"), "next version is 2")
     assert "stagedParameters" not in paris.ctl("layout", "show")
-    add(paris, new("nice"))
+    nice = new("nice")
+    parsed(hayloft("join", paris.invite("nice"), *nice.options(), *CAPACITY, "--address", nice.address, "--json"))
+    wait_for(lambda: "Start the storage node on nice" in text(paris.run("status")))
+    refused(paris.run("layout", "apply", "--copies", "3"), "start the storage node on nice")
+    nice.start()
+    wait_for(lambda: paris.nodes_up() == 3)
     assert printed_commands(text(paris.run("status"))) == ["hayloft layout apply --copies 3"]
     settle(paris, 3)
     assert "Nothing to apply" in text(paris.run("layout", "apply", "--copies", "3"))
@@ -220,7 +225,8 @@ def test_a_gateway_is_invited_and_removed_with_the_recovery_key(paris: Machine, 
 
 def test_a_gateway_that_is_added_to_a_member_shares_its_name(paris: Machine, new: NewMachine) -> None:
     lyon = add(paris, new("lyon"), "--zone", "south")
-    lyon.join(paris.invite("lyon", "--gateway"), "--no-storage")
+    output = text(paris.run("invite", "lyon", "--gateway", "--recovery-key-file", paris.recovery_key))
+    lyon.join(*re.findall(r"sudo hayloft join (.*)", output)[0].split())
     assert re.search(r"lyon +south +storage, gateway", text(paris.run("machines")))
     refused(paris.run("invite", "lyon", "--gateway"), "already a member")
 

@@ -264,6 +264,9 @@ def test_disks_and_ports_are_checked_before_the_token_is_used(paris: Machine, ne
     refused(join("home/anna/hayloft"), "below /home")
     with socket.create_server(("127.0.0.1", lyon.rpc_port)):
         refused(join(), "cannot listen", "--rpc-port")
+    clash = [lyon.rpc_port if word == lyon.metrics_port else word for word in lyon.options()]
+    refused(hayloft("join", token, *clash), "--rpc-port and --metrics-port are both")
+    assert "without a unit" in join(more=("--capacity", "500")).stderr
     assert sorted(lyon.dir.rglob("*")) == before
 
     outcome = parsed(join("srv/a", 'srv/b "c"', more=("--capacity", "1G", "--no-start", "--json")))
@@ -289,7 +292,9 @@ def test_a_closed_port_is_reported_and_a_bridge_offers_nothing(paris: Machine, n
     bridge, token = new("bridge"), paris.invite("bridge", "--bridge")
     refused(hayloft("join", token, *bridge.options(), "--capacity", "1G"), "stores no data")
     outcome = bridge.join(token)
-    assert outcome["capacity"] is None
+    assert outcome["capacity"] is None and "other sites cannot dial" in outcome["warnings"][0]
+    (check,) = re.findall(r"^  hayloft (.* health)$", hayloft("join", token, *bridge.options()).stdout, re.MULTILINE)
+    assert hayloft(*check.split()).returncode == 0
     assert outcome["nodeId"] not in [role["id"] for role in paris.ctl("layout", "show")["stagedRoleChanges"]]
 
 
@@ -300,7 +305,7 @@ def test_a_repeated_command_keeps_edits_and_needs_no_network(new: NewMachine) ->
     first.init()
     assert first.admin_token == token and "rpc_secret_file" not in settings(first, "storage")
     file = lyon.dir.with_name("token")
-    file.write_text(first.invite("lyon", "--gateway") + "\n")
+    file.write_text("\ufeff" + first.invite("lyon", "--gateway") + "\r\n", encoding="utf-16-le")
     join: list[Word] = ["join", "--token-file", file, *lyon.options(), "--json"]
     assert parsed(hayloft(*join))["changed"]
     first.stop()
@@ -312,6 +317,9 @@ def test_a_repeated_command_keeps_edits_and_needs_no_network(new: NewMachine) ->
         outcome = parsed(hayloft(*command, "--data", machine.dir / "other"))
         assert not outcome["changed"] and "--data is ignored" in outcome["warnings"][0]
         assert contents(machine.dir) == before
+        assert "hayloft layout assign" in hayloft(*command[:-1], "--capacity", "2G").stdout
+    warnings = parsed(hayloft("init", "--prefix", first.dir, "--name", "a", "--zone", "b", "--json"))["warnings"]
+    assert [warning.split()[0] for warning in warnings] == ["--name", "--zone"]
     assert not first.recovery_key.exists(), "a key that opens nothing"
     refused(hayloft(*lyon.init_command()), "would create another")
 
@@ -435,9 +443,12 @@ def test_units_are_enabled_and_started_once(new: NewMachine) -> None:
     command = [*machine.init_command(), "--json"]
     log.with_name("broken").touch()
     refused(hayloft(*command, env=env), "Job for hayloft-storage failed", "journalctl -u hayloft-storage")
+    refused(hayloft(*command, "--capacity", "2G", env=env), "Job for hayloft-storage failed")
     log.with_name("broken").unlink()
     machine.launch()
-    assert parsed(hayloft(*command, env=env))["layoutApplied"]
+    wait_for(lambda: "repeat `hayloft init`" in machine.run("status").stdout)
+    assert parsed(hayloft(*command, env=env))["capacity"] == 2 * 10**9
+    assert machine.ctl("status")["layoutVersion"] == 1
     assert not parsed(hayloft(*command, env=env))["changed"]
     units = ["hayloft-storage", "hayloft-gateway"]
     assert log.read_text().splitlines() == [f"{action} {unit}" for unit in units for action in ["enable", "start"]]

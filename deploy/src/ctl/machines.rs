@@ -113,15 +113,17 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
         addresses: options.addresses.clone(),
         dry_run: true,
     };
-    let (json, created) = if create(client, &request).await?.1.needs_recovery_key {
+    let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
         let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         // Checked again: an earlier invitation may have been used during the prompt.
         let created = invite_signed(client, &signer, create(client, &request).await?.1).await?;
-        (serde_json::to_value(&created)?, created)
+        let is_member = signer.roster.members().any(|member| member.name == created.name);
+        (serde_json::to_value(&created)?, created, is_member)
     } else {
-        create(client, &CreateInvitation { dry_run: false, ..request }).await?
+        let (json, created) = create(client, &CreateInvitation { dry_run: false, ..request }).await?;
+        (json, created, false)
     };
-    Ok(Report::new(json, show_invitation(&created)))
+    Ok(Report::new(json, show_invitation(&created, is_member)))
 }
 
 async fn invite_signed(
@@ -159,7 +161,9 @@ fn short_date(iso: &str) -> String {
     iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
 }
 
-fn show_invitation(created: &CreatedInvitation) -> String {
+/// A machine that is a member already is invited to add a gateway.
+fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
+    let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
     let trust = match (created.gateway, created.bridge_only) {
         (true, _) => {
             "Whoever controls a machine with a gateway can read, change and delete all data, and manage the cluster."
@@ -175,7 +179,7 @@ fn show_invitation(created: &CreatedInvitation) -> String {
     let replaced =
         if created.replaces.is_empty() { "" } else { " The earlier token for this name is cancelled." };
     format!(
-        "On {}, install Hayloft and run:\n\n  sudo hayloft join {}\n\nThe token admits one machine and expires at {}. Send it \
+        "On {}, {install}run:\n\n  sudo hayloft join {}{option}\n\nThe token admits one machine and expires at {}. Send it \
          privately.{replaced}\nThe machine will contact {} at {}.\n\n{trust}\n{}",
         shown(&created.name),
         shown(created.token.as_deref().unwrap_or_default()),

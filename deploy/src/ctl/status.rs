@@ -168,8 +168,11 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
     text += &problems(health);
     text += &show_steps(&status.next_steps);
     if status.layout_version == 0 && status.next_steps.is_empty() {
-        let hint =
-            "Next, give each node a role with `hayloft layout assign`, then run `hayloft layout apply`.";
+        let hint = if status.nodes.iter().any(|node| node.machine.is_some()) {
+            "Next, if this cluster is new, repeat `hayloft init` on its first machine to apply the first layout."
+        } else {
+            "Next, give each node a role with `hayloft layout assign`, then run `hayloft layout apply`."
+        };
         let _ = writeln!(text, "\n{hint}");
     }
     text

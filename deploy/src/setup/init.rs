@@ -35,6 +35,10 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
         create(options, &mut installer)?;
     }
     let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
+        installer.outcome.capacity = layout.role.capacity;
+        if let Some(capacity) = options.machine.capacity.filter(|_| !is_new) {
+            save_capacity(&mut installer, capacity)?;
+        }
         start_with_layout(options, &mut installer, &layout, is_new).await?
     } else {
         installer.start().await?;
@@ -97,6 +101,16 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
 }
 
+/// Keeps a corrected `--capacity` for the run that applies the first layout.
+fn save_capacity(installer: &mut Installer<'_>, capacity: u64) -> anyhow::Result<()> {
+    let (file, text) = (installer.machine.paths.first_layout(), capacity.to_string());
+    if files::read_text(&file)?.as_ref() != Some(&text) {
+        installer.files.write(&file, text.as_bytes(), Access::State)?;
+        installer.outcome.changes.extend(installer.files.commit());
+    }
+    Ok(())
+}
+
 /// The layout of a cluster that has this machine alone.
 struct FirstLayout {
     client: Client,
@@ -140,7 +154,6 @@ async fn start_with_layout(
     // At the same time, because a gateway waits for a layout before it tells systemd that it has started.
     let (_, is_applied) = tokio::try_join!(installer.start(), layout)?;
     let Installer { machine, outcome, .. } = installer;
-    outcome.capacity = role.capacity;
     if is_applied {
         files::remove(&machine.paths.first_layout())?;
         outcome.changes.push("applied the first layout".into());
@@ -180,6 +193,15 @@ async fn apply(client: &Client, id: NodeId, role: &NodeRole) -> anyhow::Result<(
 fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bool) {
     let Installer { machine, outcome, .. } = installer;
     outcome.layout_applied = Some(is_applied);
+    if options.name.as_ref().is_some_and(|name| *name != outcome.name) {
+        outcome.warn("--name is ignored, because a member cannot be renamed".into());
+    }
+    if options.zone.as_ref().is_some_and(|zone| *zone != outcome.zone) {
+        outcome.warn(format!(
+            "--zone is ignored, because the node is set up already: once it has a role, use `hayloft layout assign {} --zone ZONE`",
+            outcome.name
+        ));
+    }
     outcome.say(format!(
         "This machine is {}, in zone {} of cluster {}.",
         outcome.name, outcome.zone, outcome.cluster_id

@@ -173,6 +173,14 @@ impl<'a> Installer<'a> {
             let node_id = node.id().filter(|_| node.config.is_some());
             self.outcome.identify(roster, node_id, gateway.id().filter(|_| gateway.config.is_some()));
         }
+        // Not a warning: the capacity in force is not known here, and a playbook repeats the same one.
+        if self.options.capacity.is_some() && self.outcome.capacity.is_none() {
+            self.outcome.say(format!(
+                "--capacity counts only when the node is set up. To change it, run `hayloft layout assign {} --capacity SIZE` on a \
+                 gateway's machine.",
+                self.outcome.name
+            ));
+        }
         self.outcome.address = node.config.as_ref().and_then(|config| config.rpc_public_addr.clone());
         services::start(paths, &self.files, &self.machine.daemons(), self.options.no_start, &mut self.outcome)
             .await

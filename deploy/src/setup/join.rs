@@ -73,13 +73,22 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<Token> {
         let file = std::fs::File::options().read(true).open(path);
         file.and_then(|file| file.take(MAX_TOKEN_FILE).read_to_end(&mut bytes))
             .map_err(failed("read", path))?;
-        String::from_utf8_lossy(&bytes).into_owned()
+        decode(&bytes)
     } else {
         std::env::var(TOKEN_VARIABLE).ok().filter(|text| !text.is_empty()).with_context(|| {
             format!("no token is given: pass the one from `hayloft invite` as an argument, with --token-file, or in {TOKEN_VARIABLE}")
         })?
     };
     Ok(text.parse()?)
+}
+
+/// UTF-8, or the UTF-16 that Windows PowerShell writes.
+fn decode(bytes: &[u8]) -> String {
+    let Some(rest) = bytes.strip_prefix(b"\xff\xfe") else {
+        return String::from_utf8_lossy(bytes).into_owned();
+    };
+    let units: Vec<u16> = rest.as_chunks::<2>().0.iter().copied().map(u16::from_le_bytes).collect();
+    String::from_utf16_lossy(&units)
 }
 
 /// Whether an earlier run with this token has written all files. A repeated command then needs no network.
@@ -173,8 +182,8 @@ fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow
         }
         JoinError::Refused(JoinRefusal::AlreadyMember) if machine.daemons() == [Kind::Storage] => {
             anyhow::anyhow!(
-                "{error} as {}, so the token was not used. To add a gateway to it, run `hayloft join --no-storage` with a token \
-             from `hayloft invite --gateway`",
+                "{error} as {}, so the token was not used. To add a gateway to it, repeat this command with --no-storage. That \
+                 needs an invitation with --gateway",
                 machine.name()
             )
         }
@@ -227,6 +236,13 @@ fn describe(installer: &mut Installer<'_>, reachability: Option<Reachability>, i
         outcome.say("It is a bridge: it stores no data, and cannot read the connections that it carries.");
     }
     services::describe(&machine.daemons(), outcome);
+    let bind = machine.node.config.as_ref().and_then(|config| config.admin.api_bind_addr.as_deref());
+    if let Some(bind) = bind.filter(|_| machine.gateway.config.is_none()) {
+        outcome.show_commands(
+            "`hayloft status` works only on a gateway's machine. To check the node on this one:",
+            &[format!("hayloft --admin-url {} health", local_api::url(bind))],
+        );
+    }
     if let (Some(roster), Some(_)) = (&machine.roster, outcome.capacity) {
         let (text, command) = next_step(roster, &outcome.zone);
         outcome.next(text, &[command.into()]);
@@ -238,7 +254,13 @@ fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachabil
     let (file, outcome) = (installer.machine.paths.config(Kind::Storage), &mut installer.outcome);
     let here = reachability.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
     outcome.reachable = Some(reachability.verified.is_some());
+    let is_bridge = outcome.capacity.is_none();
     match (&reachability.verified, given) {
+        (Some(address), _) if is_bridge && network::is_private(address) => outcome.warn(format!(
+            "this bridge is reachable at {address}, which other sites cannot dial: set rpc_public_addr in {} to its public \
+             address, and restart the node",
+            file.display()
+        )),
         (Some(address), _) if network::is_private(address) => {
             outcome.say(format!("It is reachable at {address} inside this network. Other sites reach it through a bridge."));
         }
@@ -260,7 +282,7 @@ fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachabil
             ));
         }
     }
-    if outcome.capacity.is_none() && reachability.verified.is_none() {
+    if is_bridge && reachability.verified.is_none() {
         outcome.warn(format!(
             "a bridge is useful only if the other members can connect to it: open TCP port {port}"
         ));

@@ -17,7 +17,7 @@ pub(super) fn parse_name(text: &str) -> Result<String, String> {
         Ok(text.to_owned())
     } else {
         Err(format!(
-            "use up to {MAX_NAME} letters, digits, hyphens, underscores and dots, starting with a letter or digit"
+            "use up to {MAX_NAME} ASCII letters, digits, hyphens, underscores and dots, starting with a letter or digit"
         ))
     }
 }
@@ -90,6 +90,7 @@ mod tests {
         for name in ["", "-a", "a b", "a\"", &"a".repeat(MAX_NAME + 1)] {
             assert!(parse_name(name).is_err(), "{name}");
         }
+        assert!(parse_name("K\u{fc}che").unwrap_err().contains("ASCII"));
         assert!(parse_zone("Saint-\u{c9}tienne 2").is_ok());
         for zone in ["", " a", "a\nb", &"\u{e9}".repeat(32)] {
             assert!(parse_zone(zone).is_err(), "{zone}");

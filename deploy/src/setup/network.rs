@@ -38,6 +38,10 @@ impl FromStr for Address {
         if !is_plain || !is_host_port(&full) {
             return Err("expected HOST or HOST:PORT, such as home.example.org or 192.0.2.7:3901".into());
         }
+        let is_numeric = address.host.chars().all(|c| c.is_ascii_digit() || c == '.');
+        if is_numeric && address.host.parse::<Ipv4Addr>().is_err() {
+            return Err("an IPv4 address has four numbers from 0 to 255, such as 192.0.2.7".into());
+        }
         if full.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
             return Err("other machines cannot dial a wildcard: give a DNS name or an IP address".into());
         }
@@ -66,7 +70,8 @@ pub(super) fn all_interfaces() -> IpAddr {
 /// Fails unless a daemon could listen at all these addresses. Each comes with the option that changes its port.
 pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()> {
     let mut held = Vec::new();
-    for (address, option) in addresses {
+    for (index, (address, option)) in addresses.iter().enumerate() {
+        let twin = addresses[..index].iter().find(|(earlier, _)| earlier.port() == address.port());
         match TcpListener::bind(address) {
             Ok(listener) => held.push(listener),
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
@@ -74,9 +79,17 @@ pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()>
                     "cannot listen on {address}: {error}. Give --bind an IP address of this machine"
                 )
             }
-            Err(error) => anyhow::bail!(
-                "cannot listen on {address}: {error}. Stop the program that uses this port, or choose another with {option}"
-            ),
+            Err(error) => {
+                if let Some((_, other)) = twin {
+                    anyhow::bail!(
+                        "{other} and {option} are both {}: give one of them another port",
+                        address.port()
+                    );
+                }
+                anyhow::bail!(
+                    "cannot listen on {address}: {error}. Stop the program that uses this port, or choose another with {option}"
+                )
+            }
         }
     }
     Ok(())
@@ -165,9 +178,22 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Address>().unwrap().with_default_port(7), full);
         }
-        for text in
-            ["", "a:", "a:0", "a:70000", "http://a", "a b", "a,b", "a\"", "0.0.0.0", "::", "[::]:1", "id@a"]
-        {
+        for text in [
+            "",
+            "a:",
+            "a:0",
+            "a:70000",
+            "http://a",
+            "a b",
+            "a,b",
+            "a\"",
+            "0.0.0.0",
+            "::",
+            "[::]:1",
+            "id@a",
+            "10.0.0.256",
+            "3901",
+        ] {
             assert!(text.parse::<Address>().is_err(), "{text}");
         }
     }

@@ -10,6 +10,9 @@ use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+/// A smaller capacity is a number without its unit.
+const MIN_CAPACITY: u64 = 10_000_000;
+
 /// What all three commands need to know about this machine.
 #[derive(Args, Debug)]
 pub(super) struct MachineOptions {
@@ -138,7 +141,10 @@ pub struct RecoverOptions {
 
 fn parse_capacity(text: &str) -> Result<u64, String> {
     match parse_size(text) {
-        Ok(0) => Err("the capacity must be greater than 0".into()),
+        Ok(size) if size < MIN_CAPACITY => {
+            Err("the capacity must be at least 10M. A number without a unit means bytes: write 500G or 2T"
+                .into())
+        }
         size => size.map_err(|error| error.to_string()),
     }
 }

@@ -71,7 +71,8 @@ impl Admin {
         &self,
         request: ApplyClusterLayout,
     ) -> Result<AppliedLayout, AdminError> {
-        let Applied { layout, previous, explanation, active } = self.layout.apply(request.version).await?;
+        let Applied { layout, previous, explanation, active } =
+            self.layout.apply(request.version).await.map_err(|error| self.name_machine(error))?;
         let state = match active.phase {
             _ if active.queued.contains(&layout) => AppliedState::Queued,
             Phase::Stable => AppliedState::InForce,
@@ -83,6 +84,18 @@ impl Admin {
             state,
             statistics: Some(explanation.statistics),
         })
+    }
+
+    /// A member that has no known address has joined, but its node has never connected.
+    fn name_machine(&self, error: ApplyError) -> ApplyError {
+        let ApplyError::UnknownNode { node } = &error else { return error };
+        let facts = self.monitor.facts();
+        let Some(name) = facts.nodes.get(node).and_then(|known| known.machine.as_deref()) else {
+            return error;
+        };
+        ApplyError::BadRequest(format!(
+            "{name} has joined, but is not connected: start the storage node on {name}, then try again"
+        ))
     }
 
     pub(super) async fn revert_layout(&self) -> Result<ClusterLayout, AdminError> {

@@ -103,7 +103,7 @@ fn a_bridge_needs_no_role_and_no_disk() {
     }
     let warnings = assess(&facts).warnings;
     assert!(
-        warnings[0].starts_with("Bridge m3") && warnings[0].contains("`hayloft remove m3`"),
+        warnings[0].starts_with("Bridge m3") && warnings[0].contains("`hayloft remove m3 --yes`"),
         "{warnings:?}"
     );
 }
@@ -144,6 +144,7 @@ fn the_next_command_follows_the_number_of_zones() {
     join(&mut facts, 2);
     assert_eq!(commands(&facts), ["apply --copies 3"]);
     stop(&mut facts, 2);
+    assert!(assess(&facts).warnings.iter().all(|warning| !warning.contains("has no role")));
     assert!(
         commands(&facts).is_empty() && next_steps(&facts)[0].text.starts_with("Start the storage node on m2")
     );

@@ -20,6 +20,11 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(shared_zone(newest));
     for (id, state) in states.iter().filter(|(id, _)| !facts.is_member(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
+            // The next steps say to start a machine that has just joined.
+            let is_machine = facts.nodes.get(id).is_some_and(|node| node.machine.is_some());
+            if is_machine && facts.staged.roles().any(|(node, role)| node == *id && role.is_some()) {
+                continue;
+            }
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
             all.push(down_without_role(facts, *id, &cause.unwrap_or_default()));
         } else if let Some(problem) = connection(facts, *id, *state) {
@@ -46,8 +51,12 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
     } else {
         format!("Node {name} has no role and is down")
     };
-    let command = if node.is_some_and(|node| node.machine.is_some()) { "remove" } else { "node forget" };
-    format!("{what}{cause}. If it is gone for good, run `hayloft {command} {}`.", facts.argument(id))
+    let (command, flag) = if node.is_some_and(|node| node.machine.is_some()) {
+        ("remove", " --yes")
+    } else {
+        ("node forget", "")
+    };
+    format!("{what}{cause}. If it is gone for good, run `hayloft {command} {}{flag}`.", facts.argument(id))
 }
 
 fn conversion_warning(facts: &Facts) -> String {

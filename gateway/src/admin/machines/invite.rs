@@ -23,7 +23,7 @@ const MAX_ADDRESSES: usize = 4;
 fn validate(request: &CreateInvitation) -> Result<(Grant, Duration), AdminError> {
     if !is_plain_name(&request.name) || request.name.len() > MAX_NAME {
         return Err(AdminError::bad(format!(
-            "the machine's name is invalid: use up to {MAX_NAME} letters, digits, hyphens, underscores and dots, and start with a letter or digit"
+            "the machine's name is invalid: use up to {MAX_NAME} ASCII letters, digits, hyphens, underscores and dots, and start with a letter or digit"
         )));
     }
     let zone = request.zone.clone().unwrap_or_else(|| request.name.clone());
@@ -126,7 +126,7 @@ impl Admin {
             registrar,
         };
         created.warnings.extend(member.map(|member| {
-            format!("{} is a member already. To add the gateway, run the command on that machine with --no-storage.", member.name)
+            format!("{} is a member already. This invitation adds only a gateway to it, with `hayloft join --no-storage`.", member.name)
         }));
         if request.dry_run {
             return Ok(created);
