@@ -162,6 +162,7 @@ fn the_commands_after_a_removal_depend_on_what_is_left() {
         remove(&mut facts, 1);
         assert_eq!(commands(&facts), expected, "{nodes} nodes, {copies} copies");
         assert!(assess(&facts).problems[0].contains("m1 (01010101) was removed"));
+        assert_eq!(next_steps(&facts)[0].text.contains("force-new-cluster"), expected.is_empty());
     }
     let mut replaced = open_cluster(3, 3);
     remove(&mut replaced, 1);
@@ -189,6 +190,17 @@ fn the_registrar_is_reachable_public_and_preferably_beside_a_gateway() {
     stop(&mut facts, 3);
     assert_eq!(choose(&facts, &[]), None);
     assert_eq!(choose(&facts, &["127.0.0.1:4901".into()]).unwrap(), "m0");
+}
+
+#[test]
+fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_home() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..good_node(1) });
+    let mut facts = connect(facts, &[0, 1]);
+    let choose = |facts: &Facts| choose_registrar(facts, &BTreeSet::from(["m0"]), &[]).unwrap().name;
+    assert_eq!(choose(&facts), "m1");
+    report(&mut facts, 0).peers.clear();
+    assert_eq!(choose(&facts), "m1");
 }
 
 #[test]

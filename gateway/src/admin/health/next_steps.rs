@@ -38,8 +38,8 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     let removed: BTreeSet<NodeId> =
         facts.nodes.keys().copied().filter(|id| facts.is_removed(*id) && layout.has_role(*id)).collect();
     if !removed.is_empty() && !has_majority(facts, |_| false) {
-        let text = "The layout cannot be changed, because at least half of its nodes were removed. Copy what can still be read \
-                    to a new cluster.";
+        let text = "The layout cannot be changed, because at least half of its nodes were removed. To continue with one \
+                    surviving node, use `hayloft storage force-new-cluster`: see \"Recover from the loss of quorum\" in the manual.";
         return vec![step(text, Vec::new())];
     }
     let mut steps = Vec::new();

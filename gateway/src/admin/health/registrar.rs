@@ -53,7 +53,12 @@ impl AddressScope {
 
 /// How many members dial a node directly, and how many have failed to.
 fn witnesses(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
-    let direct = facts.links_to(id).filter(|(_, link)| link.connected && link.via.is_none()).count();
+    // A bridge may have joined through a tunnel, which looks like an open port for as long as it lasts.
+    let is_bridge = |from: &NodeId| facts.nodes.get(from).is_some_and(|other| other.bridge_only);
+    let direct = facts
+        .links_to(id)
+        .filter(|(from, link)| link.connected && link.via.is_none() && !is_bridge(from))
+        .count();
     let failed =
         facts.links_to(id).filter(|(_, link)| link.via.is_some() || link.dial_error.is_some()).count();
     (direct, failed + usize::from(node.via.is_some()))
@@ -74,7 +79,16 @@ pub(crate) fn choose_registrar(
     let ranked = members().filter_map(|(id, node, name)| {
         let address = node.address.as_ref()?;
         let (direct, failed) = witnesses(facts, id, node);
-        let rank = (AddressScope::of(address)?, direct == 0, failed, !gateways.contains(name), !node.beside);
+        // Without a witness, a bridge is the most likely to be open, since that is its purpose.
+        let is_doubtful = direct == 0 && !node.bridge_only;
+        let rank = (
+            AddressScope::of(address)?,
+            direct == 0,
+            failed,
+            is_doubtful,
+            !gateways.contains(name),
+            !node.beside,
+        );
         (direct > 0 || failed == 0).then_some((rank, id, name, address))
     });
     let best = ranked.min();
