@@ -320,7 +320,7 @@ async fn obstacles(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<Str
     for user in &gateway.info.using_secret {
         let (name, id) = (&user.hostname, user.id.short());
         obstacles.push(if user.is_gateway {
-            format!("the gateway on {name} ({id}) uses it: run `hayloft init --existing` there, and restart that gateway")
+            format!("the gateway on {name} ({id}) uses it: restart that gateway, after `hayloft init --existing` has run on its machine")
         } else {
             format!("node {name} ({id}) is not in the roster: run `hayloft init --existing` again")
         });

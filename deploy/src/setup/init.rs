@@ -82,7 +82,16 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         installer.make_keys(&plan)?;
         roster
     } else {
-        let key = new_key::obtain(options.recovery_key_file.as_deref(), &mut installer.outcome)?;
+        let file = options.recovery_key_file.as_deref();
+        // Not an error, because an interrupted run leaves nothing but the key's file.
+        if new_key::is_supplied(file) {
+            installer.outcome.warn(
+                "this creates a new, empty cluster with an existing recovery key. If another cluster has that key, both get the \
+                 same ID: to return to that one, move this machine's new files aside, and run `hayloft recover` instead"
+                    .into(),
+            );
+        }
+        let key = new_key::obtain(file, &mut installer.outcome)?;
         let keys = installer.make_keys(&plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
         let pending = installer.machine.paths.first_layout();

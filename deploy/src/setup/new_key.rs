@@ -14,6 +14,14 @@ const ATTEMPTS: usize = 3;
 /// Longest line that is read from the terminal, in bytes.
 const MAX_LINE: u64 = 1024;
 
+/// Whether the user has a key already, in `file` or else in the environment.
+pub(super) fn is_supplied(file: Option<&Path>) -> bool {
+    match file {
+        Some(file) => file.exists(),
+        None => std::env::var_os(recovery_key::VARIABLE).is_some_and(|value| !value.is_empty()),
+    }
+}
+
 /// The key for a new roster. A key that the user supplies is used, so that an interrupted command continues with the same one.
 pub(super) fn obtain(file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<RecoveryKey> {
     let key = RecoveryKey::new(Env::real().random_bytes());
@@ -22,7 +30,7 @@ pub(super) fn obtain(file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Resu
             replace_private(file, (key.to_text() + "\n").as_bytes()).map_err(failed("write", file))?;
             outcome.changes.push(format!("wrote {}", file.display()));
         }
-        None if std::env::var_os(recovery_key::VARIABLE).is_none_or(|value| value.is_empty()) => show(&key)?,
+        None if !is_supplied(None) => show(&key)?,
         _ => return Ok(recovery_key::read(file)?),
     }
     Ok(key)

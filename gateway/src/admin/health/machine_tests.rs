@@ -166,6 +166,10 @@ fn the_commands_after_a_removal_depend_on_what_is_left() {
     }
     let mut replaced = open_cluster(3, 3);
     remove(&mut replaced, 1);
+    node(&mut replaced, 2).connected = false;
+    assert!(commands(&replaced).is_empty() && next_steps(&replaced)[0].text.starts_with("Bring back m2"));
+    node(&mut replaced, 2).connected = true;
+    assert!(removal_risks(&replaced, id(2))[0].contains("incomplete or removed: m1"));
     replaced.staged = hayloft_common::layout::StagedChanges::default();
     join(&mut replaced, 3);
     assert_eq!(commands(&replaced), ["remove 01010101", "apply --copies 3", "wait"]);

@@ -42,6 +42,20 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
                     surviving node, use `hayloft storage force-new-cluster`: see \"Recover from the loss of quorum\" in the manual.";
         return vec![step(text, Vec::new())];
     }
+    let is_down = |id: NodeId| !facts.nodes.get(&id).is_some_and(|node| node.connected);
+    if !removed.is_empty() && !has_majority(facts, is_down) {
+        let nodes = layout.storage_nodes();
+        let down: Vec<String> = nodes
+            .iter()
+            .filter(|id| is_down(**id) && !removed.contains(*id))
+            .map(|id| facts.name(*id))
+            .collect();
+        let text = format!(
+            "Bring back {}: too few nodes are up to agree on a layout without the removed machine.",
+            down.join(", ")
+        );
+        return vec![step(text, Vec::new())];
+    }
     let mut steps = Vec::new();
     if layout.is_changing() && !removed.is_empty() {
         let waited_for = &removed - &layout.skipped;
@@ -125,8 +139,8 @@ fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[Node
     commands.extend(apply_commands(facts, roles, copies));
     let mut text = if copies < now {
         format!(
-            "Too few nodes are left for {now} copies. Invite a replacement, after which the status shows the next command, or \
-             continue with {copies}."
+            "Too few nodes are left for {now} copies, so another failure or restart can interrupt service. Invite a replacement, \
+             after which the status shows the next command, or continue with {copies}."
         )
     } else {
         "Apply the staged changes, which restores the missing copies on the other nodes.".to_owned()

@@ -83,7 +83,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         return Some(problem(
             REMOVE_MACHINE,
             what,
-            "Finish the layout change; `hayloft status` shows the commands.",
+            "Finish the layout change: follow the next steps at the end of `hayloft status`.",
         ));
     }
     let address = node.address.as_deref().unwrap_or("no address");
@@ -96,7 +96,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         NodeState::Down if node.machine.is_some() => (
             format!("Storage node {name} is down."),
             "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
-             returns. If it is gone for good, run `hayloft remove`.",
+             returns. If it is gone for good, run `hayloft remove NAME --yes`.",
         ),
         NodeState::Down => (
             format!("Storage node {name} is down."),

@@ -61,7 +61,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     };
     let names: Vec<String> = unfit.iter().map(|id| facts.name(*id)).collect();
     Some(format!(
-        "{effect}, because other nodes are down or incomplete: {}. First repair or replace them; see `hayloft status`.",
+        "{effect}, because other nodes are down, incomplete or removed: {}. First repair them, or finish their replacement; see `hayloft status`.",
         names.join(", ")
     ))
 }
