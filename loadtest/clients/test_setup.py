@@ -365,6 +365,11 @@ def test_a_member_gets_a_gateway_and_a_removed_one_new_keys(paris: Machine, new:
     follow_advice(refused(hayloft("join", token, *nantes.options()), "was removed", "deletes nothing"))
     assert nantes.join(token)["nodeId"] != node
     assert (nantes.dir / "var/lib/hayloft/meta.old1/db").is_dir()
+    nantes.stop()
+    shutil.rmtree(nantes.dir / "var/lib/hayloft/meta")
+    token = paris.invite("returns-2")
+    follow_advice(refused(hayloft("join", token, *nantes.options()), "is missing", "under a new name"))
+    assert nantes.join(token)["name"] == "returns-2"
 
 
 @needs_strace

@@ -23,7 +23,8 @@ enum MachineError {
     )]
     UsesSecret { found: PathBuf, start_over: String },
     #[error(
-        "this machine was set up before, but {} is missing. Restore it from a backup. {start_over}",
+        "this machine was set up before, but {} is missing. Check that its disk is mounted, or restore it from a backup. If it is lost, \
+         the machine needs an invitation under a new name: see \"Disaster recovery\" in the manual. {start_over}",
         missing.display()
     )]
     Incomplete { missing: PathBuf, start_over: String },

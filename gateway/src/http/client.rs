@@ -128,6 +128,9 @@ fn copy(request: &Request<ResponseBody>) -> Option<Request<ResponseBody>> {
 fn tls_failure(error: &io::Error, advice: &str) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(why)) => {
+            // rustls has no text for some reasons, and prints their fields instead.
+            let why = why.to_string();
+            let why = why.split_once(" {").map_or(why.as_str(), |(name, _)| name);
             format!("its certificate is not trusted ({why}). {advice}")
         }
         _ => error.to_string(),
@@ -325,5 +328,15 @@ mod tests {
             assert_eq!(read_all(response.into_body(), 9).await.unwrap(), b"hi");
         }
         assert_eq!(*accepted.lock(), 3);
+    }
+
+    #[test]
+    fn a_certificate_error_is_named_without_its_fields() {
+        let why = rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+            signature_algorithm_id: vec![6],
+            public_key_algorithm_id: vec![8],
+        };
+        let text = tls_failure(&io::Error::other(rustls::Error::InvalidCertificate(why)), "Set a CA");
+        assert!(text.ends_with("). Set a CA") && !text.contains('{'), "{text}");
     }
 }
