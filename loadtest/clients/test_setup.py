@@ -176,7 +176,8 @@ def test_three_machines_share_data_and_a_recovered_one_reads_it(new: NewMachine)
     assert not spare.dir.exists()
     twin = new("twin")
     twin.recovery_key = stranger.recovery_key
-    assert "hayloft recover" in parsed(hayloft(*twin.init_command(), "--json"))["warnings"][0]
+    refused(hayloft(*twin.init_command()), "hayloft recover")
+    assert not twin.dir.exists()
     recovered = parsed(hayloft(*recover, "--address", spare.address, "--recovery-key-file", first.recovery_key))
     assert re.fullmatch("paris-[0-9a-f]{6}", recovered["name"]) and recovered["zone"] == "paris"
     spare.start()

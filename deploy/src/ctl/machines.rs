@@ -232,8 +232,8 @@ fn show_removal(removed: &RemovedMachine) -> String {
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
         (false, false) => format!(
-            "Machine {name} is removed. It keeps whatever is on its disks: if you do not trust its host, replace the access keys \
-             and admin tokens that it may have seen.\n"
+            "Machine {name} is removed. Unless it was only a bridge, it keeps the data and secrets on its disks: if you do not \
+             trust its host, replace the access keys and admin tokens that it may have seen.\n"
         ),
         (false, true) => format!("Machine {name} was already removed.\n"),
     };

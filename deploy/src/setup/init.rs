@@ -1,7 +1,7 @@
 //! `hayloft init`: creates a cluster whose first member is this machine.
 
 use super::files::{self, Access};
-use super::install::{Daemons, Installer, Membership};
+use super::install::{Daemons, Installer, Keys, Membership, Plan};
 use super::machine::Machine;
 use super::options::InitOptions;
 use super::outcome::{Outcome, word};
@@ -16,7 +16,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     ApplyClusterLayout, Endpoint, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
 };
-use hayloft_proto::roster::{Grant, InvitationState, Roster, Statement};
+use hayloft_proto::roster::{Grant, InvitationState, RecoveryKey, Roster, Statement};
 use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -82,17 +82,7 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         installer.make_keys(&plan)?;
         roster
     } else {
-        let file = options.recovery_key_file.as_deref();
-        // Not an error, because an interrupted run leaves nothing but the key's file.
-        if new_key::is_supplied(file) {
-            installer.outcome.warn(
-                "this creates a new, empty cluster with an existing recovery key. If another cluster has that key, both get the \
-                 same ID: to return to that one, move this machine's new files aside, and run `hayloft recover` instead"
-                    .into(),
-            );
-        }
-        let key = new_key::obtain(file, &mut installer.outcome)?;
-        let keys = installer.make_keys(&plan)?;
+        let (key, keys) = new_keys(options.recovery_key_file.as_deref(), installer, &plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
         let pending = installer.machine.paths.first_layout();
         installer.files.write(&pending, capacity.to_string().as_bytes(), Access::State)?;
@@ -108,6 +98,26 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
     let saved = SavedRoster { roster, addresses: Addresses::new() };
     installer
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
+}
+
+/// The recovery key determines the cluster's ID, so a second cluster with the same key would merge into the first. An existing key
+/// is therefore accepted only from an interrupted run, which makes this machine's keys before it writes the key's file.
+fn new_keys(
+    file: Option<&Path>,
+    installer: &mut Installer<'_>,
+    plan: &Plan,
+) -> anyhow::Result<(RecoveryKey, Keys)> {
+    anyhow::ensure!(
+        installer.machine.node.key.is_some() || !new_key::is_supplied(file),
+        "this recovery key exists already, and a new cluster needs a new one. To return this machine to the key's cluster, run \
+         `hayloft recover`. To create another cluster, give --recovery-key-file a file that does not exist"
+    );
+    if file.is_some() {
+        installer.make_keys(plan)?;
+    }
+    let key = new_key::obtain(file, &mut installer.outcome)?;
+    installer.files.keep();
+    Ok((key, installer.make_keys(plan)?))
 }
 
 /// Keeps a corrected `--capacity` for the run that applies the first layout.
