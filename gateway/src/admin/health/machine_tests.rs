@@ -87,6 +87,16 @@ fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
 }
 
 #[test]
+fn the_advice_for_a_closed_home_without_a_route_names_rpc_bridge() {
+    for address in [None, Some("closed.example.org:3901".to_owned())] {
+        let mut facts = connect(cluster(&[0, 1, 2], 3), &[0]);
+        let home = node(&mut facts, 1);
+        (home.connected, home.address) = (false, address);
+        assert!(assess(&facts).advice.iter().any(|advice| advice.contains("rpc_bridge = false")));
+    }
+}
+
+#[test]
 fn a_bridge_needs_no_role_and_no_disk() {
     let mut facts = with_bridge(&[3]);
     let health = assess(&facts);

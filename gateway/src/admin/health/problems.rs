@@ -107,7 +107,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             format!(
                 "Storage node {name} is up, but it has no open port, and no bridge connects it to every member."
             ),
-            "If this lasts, check that it and the others can all reach one machine with an open port.",
+            "If this lasts, check that it and the others can all reach one machine that has an open port and does not set \
+             rpc_bridge = false.",
         ),
         NodeState::Unreachable if is_one_way => (
             format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
@@ -118,7 +119,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
             (
                 format!("Storage node {name} is up, but {callers} cannot reach it at {address}."),
-                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr.",
+                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr. If its port is closed, \
+                 it needs a bridge: a node with an open port that does not set rpc_bridge = false.",
             )
         }
         NodeState::Unresponsive => (
