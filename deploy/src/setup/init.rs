@@ -1,7 +1,7 @@
 //! `hayloft init`: creates a cluster whose first member is this machine.
 
 use super::files::{self, Access};
-use super::install::{Daemons, Installer, Membership};
+use super::install::{Daemons, Installer, Keys, Membership, Plan};
 use super::machine::Machine;
 use super::options::InitOptions;
 use super::outcome::{Outcome, word};
@@ -16,7 +16,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     ApplyClusterLayout, Endpoint, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
 };
-use hayloft_proto::roster::{Grant, InvitationState, Roster, Statement};
+use hayloft_proto::roster::{Grant, InvitationState, RecoveryKey, Roster, Statement};
 use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,6 +35,10 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
         create(options, &mut installer)?;
     }
     let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
+        installer.outcome.capacity = layout.role.capacity;
+        if let Some(capacity) = options.machine.capacity.filter(|_| !is_new) {
+            save_capacity(&mut installer, capacity)?;
+        }
         start_with_layout(options, &mut installer, &layout, is_new).await?
     } else {
         installer.start().await?;
@@ -78,8 +82,7 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         installer.make_keys(&plan)?;
         roster
     } else {
-        let key = new_key::obtain(options.recovery_key_file.as_deref(), &mut installer.outcome)?;
-        let keys = installer.make_keys(&plan)?;
+        let (key, keys) = new_keys(options.recovery_key_file.as_deref(), installer, &plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
         let pending = installer.machine.paths.first_layout();
         installer.files.write(&pending, capacity.to_string().as_bytes(), Access::State)?;
@@ -95,6 +98,36 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
     let saved = SavedRoster { roster, addresses: Addresses::new() };
     installer
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
+}
+
+/// The recovery key determines the cluster's ID, so a second cluster with the same key would merge into the first. An existing key
+/// is therefore accepted only from an interrupted run, which makes this machine's keys before it writes the key's file.
+fn new_keys(
+    file: Option<&Path>,
+    installer: &mut Installer<'_>,
+    plan: &Plan,
+) -> anyhow::Result<(RecoveryKey, Keys)> {
+    anyhow::ensure!(
+        installer.machine.node.key.is_some() || !new_key::is_supplied(file),
+        "this recovery key exists already, and a new cluster needs a new one. To return this machine to the key's cluster, run \
+         `hayloft recover`. To create another cluster, give --recovery-key-file a file that does not exist"
+    );
+    if file.is_some() {
+        installer.make_keys(plan)?;
+    }
+    let key = new_key::obtain(file, &mut installer.outcome)?;
+    installer.files.keep();
+    Ok((key, installer.make_keys(plan)?))
+}
+
+/// Keeps a corrected `--capacity` for the run that applies the first layout.
+fn save_capacity(installer: &mut Installer<'_>, capacity: u64) -> anyhow::Result<()> {
+    let (file, text) = (installer.machine.paths.first_layout(), capacity.to_string());
+    if files::read_text(&file)?.as_ref() != Some(&text) {
+        installer.files.write(&file, text.as_bytes(), Access::State)?;
+        installer.outcome.changes.extend(installer.files.commit());
+    }
+    Ok(())
 }
 
 /// The layout of a cluster that has this machine alone.
@@ -140,7 +173,6 @@ async fn start_with_layout(
     // At the same time, because a gateway waits for a layout before it tells systemd that it has started.
     let (_, is_applied) = tokio::try_join!(installer.start(), layout)?;
     let Installer { machine, outcome, .. } = installer;
-    outcome.capacity = role.capacity;
     if is_applied {
         files::remove(&machine.paths.first_layout())?;
         outcome.changes.push("applied the first layout".into());
@@ -180,6 +212,15 @@ async fn apply(client: &Client, id: NodeId, role: &NodeRole) -> anyhow::Result<(
 fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bool) {
     let Installer { machine, outcome, .. } = installer;
     outcome.layout_applied = Some(is_applied);
+    if options.name.as_ref().is_some_and(|name| *name != outcome.name) {
+        outcome.warn("--name is ignored, because a member cannot be renamed".into());
+    }
+    if options.zone.as_ref().is_some_and(|zone| *zone != outcome.zone) {
+        outcome.warn(format!(
+            "--zone is ignored, because the node is set up already: once it has a role, use `hayloft layout assign {} --zone ZONE`",
+            outcome.name
+        ));
+    }
     outcome.say(format!(
         "This machine is {}, in zone {} of cluster {}.",
         outcome.name, outcome.zone, outcome.cluster_id

@@ -87,6 +87,16 @@ fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
 }
 
 #[test]
+fn the_advice_for_a_closed_home_without_a_route_names_rpc_bridge() {
+    for address in [None, Some("closed.example.org:3901".to_owned())] {
+        let mut facts = connect(cluster(&[0, 1, 2], 3), &[0]);
+        let home = node(&mut facts, 1);
+        (home.connected, home.address) = (false, address);
+        assert!(assess(&facts).advice.iter().any(|advice| advice.contains("rpc_bridge = false")));
+    }
+}
+
+#[test]
 fn a_bridge_needs_no_role_and_no_disk() {
     let mut facts = with_bridge(&[3]);
     let health = assess(&facts);
@@ -103,7 +113,7 @@ fn a_bridge_needs_no_role_and_no_disk() {
     }
     let warnings = assess(&facts).warnings;
     assert!(
-        warnings[0].starts_with("Bridge m3") && warnings[0].contains("`hayloft remove m3`"),
+        warnings[0].starts_with("Bridge m3") && warnings[0].contains("`hayloft remove m3 --yes`"),
         "{warnings:?}"
     );
 }
@@ -144,6 +154,7 @@ fn the_next_command_follows_the_number_of_zones() {
     join(&mut facts, 2);
     assert_eq!(commands(&facts), ["apply --copies 3"]);
     stop(&mut facts, 2);
+    assert!(assess(&facts).warnings.iter().all(|warning| !warning.contains("has no role")));
     assert!(
         commands(&facts).is_empty() && next_steps(&facts)[0].text.starts_with("Start the storage node on m2")
     );
@@ -161,9 +172,14 @@ fn the_commands_after_a_removal_depend_on_what_is_left() {
         remove(&mut facts, 1);
         assert_eq!(commands(&facts), expected, "{nodes} nodes, {copies} copies");
         assert!(assess(&facts).problems[0].contains("m1 (01010101) was removed"));
+        assert_eq!(next_steps(&facts)[0].text.contains("force-new-cluster"), expected.is_empty());
     }
     let mut replaced = open_cluster(3, 3);
     remove(&mut replaced, 1);
+    node(&mut replaced, 2).connected = false;
+    assert!(commands(&replaced).is_empty() && next_steps(&replaced)[0].text.starts_with("Bring back m2"));
+    node(&mut replaced, 2).connected = true;
+    assert!(removal_risks(&replaced, id(2))[0].contains("incomplete or removed: m1"));
     replaced.staged = hayloft_common::layout::StagedChanges::default();
     join(&mut replaced, 3);
     assert_eq!(commands(&replaced), ["remove 01010101", "apply --copies 3", "wait"]);
@@ -188,6 +204,17 @@ fn the_registrar_is_reachable_public_and_preferably_beside_a_gateway() {
     stop(&mut facts, 3);
     assert_eq!(choose(&facts, &[]), None);
     assert_eq!(choose(&facts, &["127.0.0.1:4901".into()]).unwrap(), "m0");
+}
+
+#[test]
+fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_home() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..good_node(1) });
+    let mut facts = connect(facts, &[0, 1]);
+    let choose = |facts: &Facts| choose_registrar(facts, &BTreeSet::from(["m0"]), &[]).unwrap().name;
+    assert_eq!(choose(&facts), "m1");
+    report(&mut facts, 0).peers.clear();
+    assert_eq!(choose(&facts), "m1");
 }
 
 #[test]

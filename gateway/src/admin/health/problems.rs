@@ -83,7 +83,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         return Some(problem(
             REMOVE_MACHINE,
             what,
-            "Finish the layout change; `hayloft status` shows the commands.",
+            "Finish the layout change: follow the next steps at the end of `hayloft status`.",
         ));
     }
     let address = node.address.as_deref().unwrap_or("no address");
@@ -96,7 +96,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         NodeState::Down if node.machine.is_some() => (
             format!("Storage node {name} is down."),
             "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
-             returns. If it is gone for good, run `hayloft remove`.",
+             returns. If it is gone for good, run `hayloft remove NAME --yes`.",
         ),
         NodeState::Down => (
             format!("Storage node {name} is down."),
@@ -107,7 +107,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             format!(
                 "Storage node {name} is up, but it has no open port, and no bridge connects it to every member."
             ),
-            "If this lasts, check that it and the others can all reach one machine with an open port.",
+            "If this lasts, check that it and the others can all reach one machine that has an open port and does not set \
+             rpc_bridge = false.",
         ),
         NodeState::Unreachable if is_one_way => (
             format!("Storage node {name} reaches us, but we cannot reach it at {address}."),
@@ -118,7 +119,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             let callers = callers.reduce(|all, next| all + " and " + &next).unwrap_or("a gateway".into());
             (
                 format!("Storage node {name} is up, but {callers} cannot reach it at {address}."),
-                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr.",
+                "If this lasts, check the network and firewalls between them, and the node's rpc_public_addr. If its port is closed, \
+                 it needs a bridge: a node with an open port that does not set rpc_bridge = false.",
             )
         }
         NodeState::Unresponsive => (
