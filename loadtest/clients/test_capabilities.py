@@ -191,7 +191,7 @@ def test_an_upgrade_enables_capabilities_with_the_last_member(own_cluster: Clust
     assert OLD_GATEWAY in put()
 
 
-def test_an_upgrade_from_0_2_must_be_finished_before_the_conversion_to_a_roster(mixed: Cluster, tmp_path: pathlib.Path) -> None:
+def test_an_upgrade_must_end_before_the_conversion_to_a_roster(mixed: Cluster, tmp_path: pathlib.Path) -> None:
     config = pathlib.Path(mixed.info["config"][mixed.processes("gateway")[0]["name"]])
     before = config.read_text()
     result = hayloft("init", "--existing", "--config", config, "--prefix", tmp_path, "--recovery-key-file", tmp_path / "key")

@@ -19,8 +19,8 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
     #[error(
-        "the file that `roster_file` names does not exist, and no `rpc_secret` is set: run `hayloft join`, or copy the roster \
-         file from any other member"
+        "the file that `roster_file` names does not exist, and no `rpc_secret` is set. Check that its disk is mounted. If only \
+         that file is lost, copy it from any other member; if the daemon's key is lost too, join again under a new name"
     )]
     NoCredentials,
     #[error(
