@@ -12,6 +12,7 @@ use crate::ctl::Connection;
 use crate::recovery_key;
 use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
+use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     ApplyClusterLayout, Endpoint, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
@@ -34,6 +35,7 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     if is_new {
         create(options, &mut installer)?;
     }
+    files::remove(&installer.machine.paths.unfinished_cluster())?;
     let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
         installer.outcome.capacity = layout.role.capacity;
         if let Some(capacity) = options.machine.capacity.filter(|_| !is_new) {
@@ -101,21 +103,30 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
 }
 
 /// The recovery key determines the cluster's ID, so a second cluster with the same key would merge into the first. An existing key
-/// is therefore accepted only from an interrupted run, which makes this machine's keys before it writes the key's file.
+/// is therefore accepted only from an interrupted run on this machine, which recorded its cluster before it wrote the key's file.
 fn new_keys(
     file: Option<&Path>,
     installer: &mut Installer<'_>,
     plan: &Plan,
 ) -> anyhow::Result<(RecoveryKey, Keys)> {
-    anyhow::ensure!(
-        installer.machine.node.key.is_some() || !new_key::is_supplied(file),
-        "this recovery key exists already, and a new cluster needs a new one. To return this machine to the key's cluster, run \
-         `hayloft recover`. To create another cluster, give --recovery-key-file a file that does not exist"
-    );
-    if file.is_some() {
-        installer.make_keys(plan)?;
-    }
-    let key = new_key::obtain(file, &mut installer.outcome)?;
+    let marker = installer.machine.paths.unfinished_cluster();
+    let key = if new_key::is_supplied(file) {
+        let key = recovery_key::read(file)?;
+        anyhow::ensure!(
+            files::read_text(&marker)? == Some(key.authority().cluster.to_string()),
+            "this recovery key exists already, and a new cluster needs a new one. To return this machine to the key's cluster, \
+             run `hayloft recover`. To create another cluster, give --recovery-key-file a file that does not exist"
+        );
+        key
+    } else {
+        let key = RecoveryKey::new(Env::real().random_bytes());
+        if file.is_some() {
+            installer.make_keys(plan)?;
+            installer.files.write(&marker, key.authority().cluster.to_string().as_bytes(), Access::State)?;
+        }
+        new_key::hand_over(&key, file, &mut installer.outcome)?;
+        key
+    };
     installer.files.keep();
     Ok((key, installer.make_keys(plan)?))
 }

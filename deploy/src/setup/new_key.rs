@@ -1,6 +1,6 @@
 //! Makes a cluster's recovery key, and makes sure that its owner has it before anything depends on it.
 
-use super::files::{exists, failed};
+use super::files::failed;
 use super::outcome::Outcome;
 use crate::recovery_key;
 use anyhow::Context as _;
@@ -24,16 +24,20 @@ pub(super) fn is_supplied(file: Option<&Path>) -> bool {
 
 /// The key for a new roster. A key that the user supplies is used, so that an interrupted command continues with the same one.
 pub(super) fn obtain(file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<RecoveryKey> {
-    let key = RecoveryKey::new(Env::real().random_bytes());
-    match file {
-        Some(file) if !exists(file)? => {
-            replace_private(file, (key.to_text() + "\n").as_bytes()).map_err(failed("write", file))?;
-            outcome.changes.push(format!("wrote {}", file.display()));
-        }
-        None if !is_supplied(None) => show(&key)?,
-        _ => return Ok(recovery_key::read(file)?),
+    if is_supplied(file) {
+        return Ok(recovery_key::read(file)?);
     }
+    let key = RecoveryKey::new(Env::real().random_bytes());
+    hand_over(&key, file, outcome)?;
     Ok(key)
+}
+
+/// Writes a new key to `file`, or else shows it on the terminal.
+pub(super) fn hand_over(key: &RecoveryKey, file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<()> {
+    let Some(file) = file else { return show(key) };
+    replace_private(file, (key.to_text() + "\n").as_bytes()).map_err(failed("write", file))?;
+    outcome.changes.push(format!("wrote {}", file.display()));
+    Ok(())
 }
 
 /// Reminds the user that a key in a file should not stay there.

@@ -84,6 +84,11 @@ impl Paths {
         self.metadata_dir().join("first_layout")
     }
 
+    /// Holds the ID of the cluster that `init` is creating, until its roster is written.
+    pub(super) fn unfinished_cluster(&self) -> PathBuf {
+        self.metadata_dir().join("unfinished_cluster")
+    }
+
     pub(super) fn gateway_dir(&self) -> PathBuf {
         self.at("var/lib/hayloft-gateway")
     }
