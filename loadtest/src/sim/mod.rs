@@ -4,7 +4,7 @@
 //! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
-//! healed the cluster answers. It also checks joining, removal and roles ([`members`]).
+//! healed the cluster answers. It also checks joining, removal and roles (`members`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! From below: `options net seams secure log knobs` ← `world` ← `faults liveness inspect` ← `clients` ← `members` ←
