@@ -71,7 +71,7 @@ command -v cargo-deb >/dev/null || CARGO_PROFILE_DEV_DEBUG=0 \
     cargo install --quiet --locked --debug --no-default-features --root .tools cargo-deb@3.8.0 >&2
 
 if [ $profile = release ]; then
-    cargo build --release --locked -p hayloft "${cargo_options[@]}" >&2
+    cargo build --release --locked -p hayloft --bin hayloft "${cargo_options[@]}" >&2
 else
     # As test.sh builds it, so that nothing is compiled twice.
     cargo build --profile quick --workspace --no-default-features --locked --bins --tests >&2
