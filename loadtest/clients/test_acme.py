@@ -419,7 +419,7 @@ def test_a_damaged_certificate_is_replaced_and_a_damaged_account_key_is_reported
 
 
 def test_a_failed_write_is_retried_without_another_order(gateway: Gateway, pebble: Pebble) -> None:
-    obstacle = gateway.state / "certificate.new"
+    obstacle = gateway.state / "certificate.json.new"
     obstacle.mkdir(parents=True)
     pebble.start()
     gateway.start()
