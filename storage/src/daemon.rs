@@ -304,7 +304,13 @@ fn cluster_id(config: &StorageConfig) -> anyhow::Result<ClusterId> {
 pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> {
     let key_file = config.metadata_dir.join(IDENTITY_FILE);
     let key = if key_file.exists() { Identity::load(&key_file)? } else { Identity::generate()? };
-    Ok(preflight::all(config, &blocks::Identity { cluster: cluster_id(config)?, node: key.id() }))
+    match cluster_id(config) {
+        Ok(cluster) => Ok(preflight::all(config, &blocks::Identity { cluster, node: key.id() })),
+        // The roster is usually in `metadata_dir`, so a problem with that directory is the cause.
+        Err(error) => preflight::writable("metadata_dir", &config.metadata_dir)
+            .map(|problem| vec![problem])
+            .ok_or(error),
+    }
 }
 
 /// Refuses to start a new node with `problem`. A node that has a layout only logs it: its cluster may depend on it, and may

@@ -138,7 +138,7 @@ fn shared_file_system(config: &StorageConfig) -> Option<Problem> {
 }
 
 /// A directory that does not exist yet is created in its nearest existing ancestor.
-fn writable(key: &'static str, dir: &Path) -> Option<Problem> {
+pub(crate) fn writable(key: &'static str, dir: &Path) -> Option<Problem> {
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     let reason = if existing.is_dir() {
         access(existing, Access::WRITE_OK | Access::EXEC_OK).err()?.into()
