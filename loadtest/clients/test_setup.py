@@ -119,7 +119,10 @@ class Terminal:
     def expect(self, text: str) -> str:
         """Returns the output up to `text`."""
         while text not in self.unread:
-            assert select.select([self.fd], [], [], 60)[0], self.unread
+            # Not select(), which fails for descriptors above 1,023.
+            readable = select.poll()
+            readable.register(self.fd, select.POLLIN)
+            assert readable.poll(60_000), self.unread
             self.unread += os.read(self.fd, 4096).decode()
         before, _, self.unread = self.unread.partition(text)
         return before

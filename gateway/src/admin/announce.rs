@@ -21,7 +21,7 @@ use std::time::Duration;
 /// Between two announcements. It divides [`STEP`], so that each falls into one sample.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 /// For one call to a node.
-const DEADLINE: Duration = Duration::from_secs(2);
+pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 /// Samples in an announcement: the current one, and the previous one in case an announcement was lost.
 const ANNOUNCED_SAMPLES: u64 = 2;
 /// Nodes whose directories are read. All have the same entries, except after a restart or a network failure.

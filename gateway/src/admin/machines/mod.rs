@@ -4,6 +4,7 @@ mod invite;
 mod list;
 mod remove;
 
+use super::announce;
 use super::health::Facts;
 use super::overview::DOWN_AFTER_SECS;
 use super::state::Holder;
@@ -155,6 +156,7 @@ impl Admin {
             if let Some(before) = &before { before.merged(&bytes)? } else { self.first_roster(&bytes)? };
         if after.is_secret_retired() && !before.is_some_and(|before| before.is_secret_retired()) {
             self.check_retirement(&after, &facts)?;
+            self.check_other_gateways(&after).await?;
         }
         self.trust().learn(&bytes)?;
         Ok(self.deliver_roster().await)
@@ -204,6 +206,31 @@ impl Admin {
         }
         let text = format!(
             "rpc_secret cannot be retired, because it is still needed by {}: first run `hayloft init --existing` on each of their machines",
+            outside.join(", ")
+        );
+        Err(conflict("SecretInUse", text))
+    }
+
+    /// Fails unless the nodes confirm that every running gateway is in the roster.
+    async fn check_other_gateways(&self, roster: &Roster) -> Result<(), AdminError> {
+        // A gateway that has just started is unknown until its first announcement.
+        tokio::time::sleep(announce::INTERVAL + announce::DEADLINE).await;
+        let gateways = self.announcer.gateways(false).await;
+        if !gateways.is_cluster_wide {
+            return Err(AdminError::unavailable(
+                "rpc_secret was not retired, because no node said which gateways are running: try again",
+            ));
+        }
+        let running = gateways.records.iter().filter(|record| record.silent_secs < DOWN_AFTER_SECS);
+        let outside: Vec<String> = running
+            .filter(|record| roster.member(record.info.id).is_none() && !roster.is_removed(record.info.id))
+            .map(|record| format!("the gateway on {} ({})", record.info.hostname, record.info.id.short()))
+            .collect();
+        if outside.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "the secret is still needed by {}: run `hayloft init --existing` there, and restart that gateway",
             outside.join(", ")
         );
         Err(conflict("SecretInUse", text))
