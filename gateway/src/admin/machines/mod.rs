@@ -58,6 +58,16 @@ fn gateway_machines(roster: &Roster) -> BTreeSet<&str> {
         .collect()
 }
 
+fn running(gateways: announce::Gateways) -> Vec<GatewayInfo> {
+    let records = gateways.records.into_iter();
+    records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info).collect()
+}
+
+/// Whether a daemon can connect only with `rpc_secret`.
+fn needs_secret(roster: &Roster, id: NodeId) -> bool {
+    roster.member(id).is_none() && !roster.is_removed(id)
+}
+
 impl Admin {
     fn trust(&self) -> &Arc<Trust> {
         self.membership.cluster().pool().trust()
@@ -102,14 +112,10 @@ impl Admin {
         delivery
     }
 
-    async fn running_gateways(&self) -> Vec<GatewayInfo> {
-        let records = self.announcer.gateways(false).await.records.into_iter();
-        records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info).collect()
-    }
-
     pub(super) async fn roster_info(&self) -> RosterInfo {
         let ((roster, facts), gateways) =
-            futures::future::join(self.refresh(), self.running_gateways()).await;
+            futures::future::join(self.refresh(), self.announcer.gateways(false)).await;
+        let gateways = running(gateways);
         let secret_retired = roster.as_ref().is_some_and(|roster| roster.is_secret_retired());
         let mut info = RosterInfo {
             roster: None,
@@ -192,7 +198,7 @@ impl Admin {
 
     /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
     fn check_retirement(&self, roster: &Roster, facts: &Facts) -> Result<(), AdminError> {
-        let is_outside = |id: &NodeId| roster.member(*id).is_none() && !roster.is_removed(*id);
+        let is_outside = |id: &NodeId| needs_secret(roster, *id);
         let nodes = facts
             .layout
             .storage_nodes()
@@ -221,10 +227,10 @@ impl Admin {
                 "rpc_secret was not retired, because no node said which gateways are running: try again",
             ));
         }
-        let running = gateways.records.iter().filter(|record| record.silent_secs < DOWN_AFTER_SECS);
-        let outside: Vec<String> = running
-            .filter(|record| roster.member(record.info.id).is_none() && !roster.is_removed(record.info.id))
-            .map(|record| format!("the gateway on {} ({})", record.info.hostname, record.info.id.short()))
+        let outside: Vec<String> = running(gateways)
+            .iter()
+            .filter(|gateway| needs_secret(roster, gateway.id))
+            .map(|gateway| format!("the gateway on {} ({})", gateway.hostname, gateway.id.short()))
             .collect();
         if outside.is_empty() {
             return Ok(());
