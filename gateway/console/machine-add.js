@@ -33,7 +33,7 @@ const KINDS = [
  */
 function exposure({ gateway, bridgeOnly }) {
   const text = gateway
-    ? "Whoever controls a gateway can read, change and delete all data."
+    ? "Anyone who controls a gateway can read, change and delete all data."
     : bridgeOnly
       ? "Its host sees the members' names and addresses and the amount of traffic, but no objects or keys."
       : "Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys, and could destroy data. Encrypt private data in the client.";

@@ -166,13 +166,13 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
     let trust = match (created.gateway, created.bridge_only) {
         (true, _) => {
-            "Whoever controls a machine with a gateway can read, change and delete all data, and manage the cluster."
+            "Anyone who controls a machine with a gateway can read, change and delete all data, and manage the cluster."
         }
         (false, true) => {
             "A bridge stores no data and cannot read what it forwards. Its host can see who talks to whom, and disrupt that."
         }
         (false, false) => {
-            "Whoever controls that machine can read the data that it stores, including S3 secret keys, and could tamper with it: \
+            "Anyone who controls that machine can read the data that it stores, including S3 secret keys, and could tamper with it: \
              nothing is encrypted on disk yet. Encrypt in the client what its host must not see."
         }
     };

@@ -63,7 +63,7 @@ impl User {
     }
 }
 
-/// Who may use a file.
+/// The owner and mode of a file.
 #[derive(Clone, Copy)]
 pub(super) enum Access {
     /// The services read it, and only root changes it.

@@ -228,10 +228,10 @@ fn describe(installer: &mut Installer<'_>, reachability: Option<Reachability>, i
     }
     if machine.gateway.config.is_some() {
         outcome.say(
-            "It runs a gateway: whoever controls this machine can read and change all data in the cluster.",
+            "It runs a gateway: anyone who controls this machine can read and change all data in the cluster.",
         );
     } else if outcome.capacity.is_some() {
-        outcome.say("Data is not encrypted: whoever controls this machine can read the copies on it, and the S3 secret keys.");
+        outcome.say("Data is not encrypted: anyone who controls this machine can read the copies on it, and the S3 secret keys.");
     } else if is_new {
         outcome.say("It is a bridge: it stores no data, and cannot read the connections that it carries.");
     }
