@@ -93,7 +93,8 @@ impl Admin {
         }
         removed.delivery = self.deliver_roster().await;
         if node.is_some_and(|node| facts.layout.has_role(node)) {
-            removed.next_steps = next_steps(&self.monitor.facts());
+            // Connections that the machine bridged were just cut. Until they are made again, their nodes seem to be down.
+            removed.next_steps = next_steps(&self.refresh().await.1);
         }
         Ok(removed)
     }
