@@ -70,6 +70,7 @@ capabilities! {
     OriginOptions since Release(0, 3), AllMembers,
         "origins with a session token, virtual-host style or CA certificates";
     Roster since Release(0, 3), AllMembers, "membership by machine key (`hayloft init --existing`)";
+    ServerSideEncryption since Release(0, 3), AllMembers, "encryption with customer-provided keys (SSE-C)";
 }
 
 /// One use of a capability.

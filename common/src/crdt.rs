@@ -1,6 +1,7 @@
 //! Conflict-free replicated data types: values whose merge is associative, commutative and idempotent
 //! (Shapiro et al., "Conflict-free Replicated Data Types", 2011). Tests check these properties with `laws`.
 
+use crate::crypt::Tag;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -17,24 +18,28 @@ pub trait Crdt: Clone + PartialEq {
 pub struct Lww<T> {
     pub stamp: Stamp,
     pub value: T,
+    /// Set in the stored rows of an encrypted cluster ([`crate::sealing`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<Tag>,
 }
 
 impl<T> Lww<T> {
     pub fn new(stamp: Stamp, value: T) -> Self {
-        Self { stamp, value }
+        Self { stamp, value, tag: None }
     }
 }
 
 impl<T: Clone + PartialEq + Serialize> Crdt for Lww<T> {
     fn merge(&mut self, other: &Self) {
-        if wins(other.stamp, &other.value, self.stamp, &self.value) {
+        if wins((other.stamp, other.tag), &other.value, (self.stamp, self.tag), &self.value) {
             *self = other.clone();
         }
     }
 }
 
-/// Whether value `a` at stamp `sa` replaces `b` at `sb`.
-pub fn wins<T: Serialize + PartialEq>(sa: Stamp, a: &T, sb: Stamp, b: &T) -> bool {
+/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was sealed again
+/// under a newer key replaces its old form.
+pub fn wins<R: Ord + Copy, T: Serialize + PartialEq>(sa: R, a: &T, sb: R, b: &T) -> bool {
     match sa.cmp(&sb) {
         std::cmp::Ordering::Greater => true,
         std::cmp::Ordering::Less => false,

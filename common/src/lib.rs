@@ -3,7 +3,7 @@
 //! world.
 //!
 //! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted).
-//! Imports go downwards only (`limits`, `times`, `date` and `planted` are free for all): `id hash map codec env` ← `stamp crdt capability` ← `policy k2v schema layout` ← `cas` ←
+//! Imports go downwards only (`limits`, `times`, `date` and `planted` are free for all): `id hash map codec env` ← `crypt stamp crdt capability` ← `policy k2v schema layout` ← `cas sealing` ←
 //! `config` ← `telemetry service`.
 
 pub mod block;
@@ -12,6 +12,7 @@ pub mod cas;
 pub mod codec;
 pub mod config;
 pub mod crdt;
+pub mod crypt;
 pub mod date;
 pub mod env;
 pub mod file;
@@ -30,6 +31,7 @@ pub mod policy;
 #[cfg(feature = "testing")]
 pub mod sample;
 pub mod schema;
+pub mod sealing;
 pub mod service;
 pub mod slice;
 pub mod stamp;

@@ -38,6 +38,16 @@ pub enum PlantedBug {
     RosterGoesBack,
     /// A member keeps its open connections with a machine that was removed.
     RemovalKeepsConnections,
+    /// A gateway of an encrypted cluster accepts rows that are not authenticated.
+    PlaintextAccepted,
+    /// A gateway accepts a genuine row in answer to a request for another one.
+    MisplacedAccepted,
+    /// A gateway sends the `ETag` of a client's condition to the storage nodes.
+    EtagInCondition,
+    /// A gateway derives a block's key from its position, so that another block at the same position gets the same key.
+    BlockKeyReused,
+    /// A gateway retires the old keys without sealing all rows again.
+    RetireEarly,
 }
 
 /// A set of planted bugs. The default is empty.

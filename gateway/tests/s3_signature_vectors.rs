@@ -38,6 +38,7 @@ impl KeyLookup for OneKey {
                 create_bucket: Lww::default(),
                 buckets: LwwMap::new(),
                 local_aliases: LwwMap::new(),
+                sealed: None,
             })
         }))
     }

@@ -413,8 +413,7 @@ impl Operation {
 
     /// Sends `message` to all replicas, at the epoch of the current attempt.
     fn calls<M: crate::message::Message>(&self, message: &Arc<M>) -> FuturesUnordered<Call<M::Reply>> {
-        let call = |node: &NodeId| fanout::start(&self.cluster, self.epoch, *node, message, &Bytes::new());
-        self.nodes.iter().map(call).collect()
+        fanout::start_all(&self.cluster, self.epoch, &self.nodes, message, &Bytes::new())
     }
 
     /// Records that a call to `node` failed.

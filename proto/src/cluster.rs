@@ -2,26 +2,34 @@
 //!
 //! Every data call carries the epoch of the layout held here. A newer layout, wherever it comes from, is first
 //! given to the [`LayoutStore`] (a storage node makes it durable) and only then acted upon.
+//!
+//! In an encrypted cluster, a gateway's calls seal the rows of each request and open those of each reply. A reply with a row that fails
+//! authentication is a failed call, like any other error of that node.
 
 use crate::body::Body;
 use crate::client::{CallOptions, Pool};
 use crate::counted::Calls;
 use crate::error::RpcError;
-use crate::message::membership::LearnLayout;
-use crate::message::{self, Class, Message};
+use crate::hello::Role;
+use crate::message::membership::{LearnLayout, SyncRoster};
+use crate::message::{self, Class, Message, Opener};
 use crate::releases::Releases;
+use crate::sealing::{Rejections, Sealer};
 use crate::stats::PeerStats;
 use crate::trace;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
+use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::codec;
+use hayloft_common::crypt::{KeyState, Keys, Rejection};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, read_quorum, write_quorum};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::TableId;
+use hayloft_common::sealing::RejectedRow;
 use hayloft_common::telemetry::metric::RpcMetrics;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -33,6 +41,8 @@ use tracing::Instrument as _;
 /// For telling a node our layout, and the shortest time between two such tellings.
 const TEACH_DEADLINE: Duration = Duration::from_secs(5);
 const TEACH_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of an exchange of rosters.
+const ROSTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Longest and shortest wait for a slow replica before another one is asked too.
 const HEDGE_MIN: Duration = Duration::from_millis(10);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
@@ -91,6 +101,7 @@ pub struct Cluster {
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
     calls: OnceLock<Calls>,
+    sealer: Sealer,
 }
 
 impl Cluster {
@@ -115,6 +126,7 @@ impl Cluster {
             releases: Releases::default(),
             planted: OnceLock::new(),
             calls: OnceLock::new(),
+            sealer: Sealer::default(),
         })
     }
 
@@ -262,16 +274,108 @@ impl Cluster {
         body: Body,
         deadline: Duration,
     ) -> Result<(M::Reply, Body), RpcError> {
+        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline).await
+    }
+
+    /// The head of a request, with its rows sealed. It can be sent to several nodes.
+    pub(crate) fn encode<M: Message>(&self, epoch: u64, request: &M) -> Result<Bytes, RpcError> {
+        let keys = self.keys_for::<M>()?.filter(|keys| keys.state().is_encrypted());
+        let sealed = keys.map_or(Ok(None), |keys| request.sealed(&keys));
+        let sealed = sealed.map_err(|error| RpcError::bad_request(error.to_string()))?;
+        Ok(message::encode_request(epoch, sealed.as_ref().unwrap_or(request)))
+    }
+
+    /// As [`Cluster::call_at`], with the `head` that [`Cluster::encode`] made of `request`.
+    pub(crate) async fn call_encoded<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        head: Bytes,
+        body: Body,
+        deadline: Duration,
+    ) -> Result<(M::Reply, Body), RpcError> {
         let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
-        let head = message::encode_request(epoch, request);
-        let answer = self.pool.call(node, options, M::METHOD, head, body).instrument(span).await;
-        let result = answer.and_then(|(head, body)| Ok((message::decode(M::NAME, &head)?, body)));
+        let result = match self.pool.call(node, options, M::METHOD, head, body).instrument(span).await {
+            Ok((head, body)) => self.decode(node, request, &head).await.map(|reply| (reply, body)),
+            Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
+                Box::pin(self.update_keys(node)).await;
+                Err(error)
+            }
+            Err(error) => Err(error),
+        };
         if let Some(calls) = self.calls.get() {
             calls.note(node, M::NAME, self.env.now().saturating_sub(began), result.as_ref().err());
         }
         result
+    }
+
+    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster does not
+    /// explain it.
+    async fn decode<M: Message>(&self, node: NodeId, request: &M, head: &[u8]) -> Result<M::Reply, RpcError> {
+        let mut is_updated = false;
+        loop {
+            let mut reply = message::decode(M::NAME, head)?;
+            let Some(keys) = self.keys_for::<M>()? else { return Ok(reply) };
+            let mut opener = Opener::new(&keys);
+            let failed = request.open(&mut reply, &mut opener).err();
+            let rejected = || opener.skipped.iter().chain(&failed);
+            let is_unknown = |row: &RejectedRow| matches!(row.reason, Rejection::UnknownGeneration(_));
+            if !is_updated && rejected().any(is_unknown) {
+                if !Box::pin(self.update_keys(node)).await {
+                    return Err(RpcError::StaleKeys {
+                        reason: "the node has rows of an unknown key generation".into(),
+                    });
+                }
+                is_updated = true;
+                continue;
+            }
+            rejected().for_each(|row| self.sealer.reject(node, row, self.env.now()));
+            return failed.map_or(Ok(reply), |row| Err(RpcError::RejectedRow { reason: row.to_string() }));
+        }
+    }
+
+    /// Exchanges rosters with a node that may know another key generation. Returns whether that succeeded.
+    async fn update_keys(&self, node: NodeId) -> bool {
+        let synced = self.sync_roster(node).await;
+        synced
+            .inspect_err(|error| tracing::debug!(node = %node.short(), %error, "cannot exchange rosters"))
+            .is_ok()
+    }
+
+    /// Exchanges rosters with a storage node. On success, that node has saved all that this member knew.
+    pub async fn sync_roster(&self, node: NodeId) -> Result<(), RpcError> {
+        let trust = self.pool.trust();
+        let request = SyncRoster { roster: trust.roster().map(|roster| roster.encode().into()) };
+        let options = CallOptions { class: SyncRoster::CLASS, deadline: ROSTER_DEADLINE, trace: None };
+        let head = message::encode_request(self.layout.load().epoch, &request);
+        let (head, _) = self.pool.call(node, options, SyncRoster::METHOD, head, Body::empty()).await?;
+        if let Some(theirs) = message::decode::<<SyncRoster as Message>::Reply>(SyncRoster::NAME, &head)? {
+            trust.learn(&theirs)?;
+        }
+        Ok(())
+    }
+
+    fn keys_for<M: Message>(&self) -> Result<Option<Arc<Keys>>, RpcError> {
+        if M::HAS_ROWS { self.keys() } else { Ok(None) }
+    }
+
+    /// The keys with which this member seals and opens rows. `None` on a storage node, and without a roster.
+    pub fn keys(&self) -> Result<Option<Arc<Keys>>, RpcError> {
+        if self.pool.role() != Role::Gateway {
+            return Ok(None);
+        }
+        self.sealer.keys(self.pool.trust(), self.planted.get().copied().unwrap_or_default())
+    }
+
+    pub fn key_state(&self) -> KeyState {
+        self.pool.trust().key_state()
+    }
+
+    /// The storage nodes that have sent this gateway rows which failed authentication.
+    pub fn rejections(&self) -> BTreeMap<NodeId, Rejections> {
+        self.sealer.rejections()
     }
 
     /// Sorts nodes by preference: this zone's first, then by round-trip time; silent and disconnected ones last.

@@ -26,6 +26,12 @@ pub enum RpcError {
     /// The caller's layout epoch is behind the peer's; its layout is in the answer (encoded).
     #[error("the request's layout epoch is outdated")]
     StaleEpoch { layout: Bytes },
+    /// The two sides use different key generations, or the caller has no key. The call was not carried out, or its reply not used.
+    #[error("{reason}")]
+    StaleKeys { reason: String },
+    /// The peer's reply holds a row that failed authentication.
+    #[error("this node sent a damaged or forged row: {reason}")]
+    RejectedRow { reason: String },
     /// The peer's handler answered with an error.
     #[error("peer answered {code:?}: {message}")]
     Remote { code: RemoteCode, message: String },
@@ -179,7 +185,12 @@ impl RpcError {
     /// the caller has to take the newer layout first.)
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Timeout | Self::Overloaded { .. } | Self::Refused(_) => true,
+            Self::Unreachable { .. }
+            | Self::Timeout
+            | Self::Overloaded { .. }
+            | Self::Refused(_)
+            | Self::StaleKeys { .. }
+            | Self::RejectedRow { .. } => true,
             Self::StaleEpoch { .. } => false,
             Self::Remote { code, .. } => match code {
                 RemoteCode::NotFound
@@ -204,9 +215,11 @@ impl RpcError {
     /// Whether the peer is only unreachable or not ready, which resolves without action. [`Self::StaleEpoch`] needs a newer layout.
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Unreachable { .. } | Self::Timeout | Self::Overloaded { .. } => true,
+            Self::Unreachable { .. } | Self::Timeout | Self::Overloaded { .. } | Self::StaleKeys { .. } => {
+                true
+            }
             Self::Remote { code, .. } => matches!(code, RemoteCode::NotReady | RemoteCode::ShuttingDown),
-            Self::Refused(_) | Self::StaleEpoch { .. } => false,
+            Self::Refused(_) | Self::StaleEpoch { .. } | Self::RejectedRow { .. } => false,
         }
     }
 
@@ -220,8 +233,10 @@ impl RpcError {
     pub fn maybe_done(&self) -> bool {
         match self {
             Self::Unreachable { sent, .. } => *sent,
-            Self::Timeout => true,
-            Self::Overloaded { .. } | Self::Refused(_) | Self::StaleEpoch { .. } => false,
+            Self::Timeout | Self::RejectedRow { .. } => true,
+            Self::Overloaded { .. } | Self::Refused(_) | Self::StaleEpoch { .. } | Self::StaleKeys { .. } => {
+                false
+            }
             Self::Remote { code, .. } => {
                 matches!(code, RemoteCode::Internal | RemoteCode::Io | RemoteCode::Unknown(_))
             }
@@ -237,6 +252,8 @@ impl RpcError {
             Self::Refused(refusal) => (4, u16::from(refusal.number()), "", Bytes::new()),
             Self::StaleEpoch { layout } => (5, 0, "", layout.clone()),
             Self::Remote { code, message } => (6, code.number(), message.as_str(), Bytes::new()),
+            Self::StaleKeys { reason } => (7, 0, reason.as_str(), Bytes::new()),
+            Self::RejectedRow { reason } => (6, RemoteCode::Corrupt.number(), reason.as_str(), Bytes::new()),
         };
         let message = truncate(message).to_owned();
         codec::encode(&WireError { kind, code, message, data }).into()
@@ -257,6 +274,7 @@ impl RpcError {
             4 => Self::Refused(Refusal::from_number(code.to_le_bytes()[0])),
             5 => Self::StaleEpoch { layout: data },
             6 => Self::Remote { code: RemoteCode::from_number(code), message },
+            7 => Self::StaleKeys { reason: message },
             // A kind of a newer release: nothing is known about it but its text.
             _ => Self::Remote { code: RemoteCode::Unknown(u16::from(kind)), message },
         })

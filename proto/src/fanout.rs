@@ -87,18 +87,33 @@ pub enum Verdict {
 
 pub(crate) type Call<R> = BoxFuture<'static, (NodeId, Result<(R, Body), RpcError>)>;
 
-pub(crate) fn start<M: Message>(
+fn start<M: Message>(cluster: &Arc<Cluster>, epoch: u64, node: NodeId, message: &Arc<M>) -> Call<M::Reply> {
+    let (cluster, message) = (cluster.clone(), message.clone());
+    Box::pin(
+        async move { (node, cluster.call_at(epoch, node, &*message, Body::empty(), CALL_DEADLINE).await) },
+    )
+}
+
+/// Sends one message to all `nodes`. It is sealed and encoded once.
+pub(crate) fn start_all<M: Message>(
     cluster: &Arc<Cluster>,
     epoch: u64,
-    node: NodeId,
+    nodes: &[NodeId],
     message: &Arc<M>,
     body: &Bytes,
-) -> Call<M::Reply> {
-    let (cluster, message, body) = (cluster.clone(), message.clone(), body.clone());
-    Box::pin(async move {
-        let body = if body.is_empty() { Body::empty() } else { Body::from(body) };
-        (node, cluster.call_at(epoch, node, &*message, body, CALL_DEADLINE).await)
-    })
+) -> FuturesUnordered<Call<M::Reply>> {
+    let head = cluster.encode(epoch, &**message);
+    let call = |&node: &NodeId| -> Call<M::Reply> {
+        let (cluster, message, head, body) = (cluster.clone(), message.clone(), head.clone(), body.clone());
+        Box::pin(async move {
+            let body = if body.is_empty() { Body::empty() } else { Body::from(body) };
+            match head {
+                Ok(head) => (node, cluster.call_encoded(node, &*message, head, body, CALL_DEADLINE).await),
+                Err(error) => (node, Err(error)),
+            }
+        })
+    };
+    nodes.iter().map(call).collect()
 }
 
 /// What the errors of one attempt revealed about the layout and the nodes. It decides whether a retry may succeed.
@@ -121,6 +136,7 @@ impl Moves {
                 self.behind = true;
                 cluster.teach(node);
             }
+            RpcError::StaleKeys { .. } => self.behind = true,
             RpcError::Unreachable { .. } => {
                 self.away.get_or_insert_with(|| (cluster.pool().clone(), Vec::new())).1.push(node);
             }
@@ -180,8 +196,7 @@ pub async fn write_bounded<M: Message>(
         let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
         let nodes: Vec<NodeId> = tracker.nodes().collect();
         let mut waiting = nodes.clone();
-        let mut calls: FuturesUnordered<Call<M::Reply>> =
-            nodes.iter().map(|node| start(cluster, layout.epoch, *node, &message, &body)).collect();
+        let mut calls = start_all(cluster, layout.epoch, &nodes, &message, &body);
         let (mut accepted, mut rejected, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         let mut moves = Moves::default();
         while let Some((node, result)) = next_write(cluster, &mut calls, &nodes, rejected.is_empty()).await {
@@ -403,7 +418,7 @@ impl<M: Message> EarlyRead<M> {
 fn ask_next<M: Message>(cluster: &Arc<Cluster>, message: &Arc<M>, round: &mut Round<M::Reply>) {
     if let Some(node) = round.waiting.pop() {
         round.asked.push(node);
-        round.calls.push(start(cluster, round.epoch, node, message, &Bytes::new()));
+        round.calls.push(start(cluster, round.epoch, node, message));
     }
 }
 
@@ -496,7 +511,7 @@ async fn any_of<M: Message, T>(
             if calls.is_empty() {
                 let Some(node) = waiting.pop() else { break };
                 asked.push(node);
-                calls.push(collect(start(cluster, layout.epoch, node, &message, &Bytes::new()), max_body));
+                calls.push(collect(start(cluster, layout.epoch, node, &message), max_body));
             }
             let hedge_delay = hedge_delay(cluster, &asked, M::CLASS);
             // Biased: as in next_or_hedge.
@@ -506,7 +521,7 @@ async fn any_of<M: Message, T>(
                     if let Some(node) = waiting.pop() {
                         suspect_silent::<()>(cluster, &asked, &[], &errors);
                         asked.push(node);
-                        calls.push(collect(start(cluster, layout.epoch, node, &message, &Bytes::new()), max_body));
+                        calls.push(collect(start(cluster, layout.epoch, node, &message), max_body));
                     }
                     continue;
                 }

@@ -49,6 +49,7 @@ pub mod relay;
 pub mod releases;
 pub mod roster;
 pub mod roster_file;
+pub mod sealing;
 pub mod secure;
 pub mod server;
 pub mod stats;

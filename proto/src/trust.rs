@@ -4,11 +4,13 @@
 //! New roster entries take effect at once and are saved afterwards, so that a slow or full disk cannot delay a removal. Only
 //! an admission is saved first, because its registrar must never forget it and confirm a second one.
 
-use crate::error::Refusal;
+use crate::error::{Refusal, RemoteCode, RpcError};
 use crate::roster::{Entry, MemberRole, Roster, RosterError, SigningKey, Statement};
 use crate::roster_file::{Addresses, RosterFileError, RosterStore, SavedRoster};
 use crate::watched::Watched;
 use hayloft_common::config::RpcSecret;
+use hayloft_common::crypt::KeyState;
+use hayloft_common::env::Entropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
@@ -41,6 +43,13 @@ pub enum TrustError {
     Roster(#[from] RosterError),
     #[error(transparent)]
     File(#[from] RosterFileError),
+}
+
+impl From<TrustError> for RpcError {
+    fn from(error: TrustError) -> Self {
+        let code = if matches!(error, TrustError::File(_)) { RemoteCode::Io } else { RemoteCode::Conflict };
+        Self::remote(code, error.to_string())
+    }
 }
 
 /// What must be saved.
@@ -139,6 +148,19 @@ impl Trust {
 
     pub fn roster(&self) -> Option<Arc<Roster>> {
         self.state.read(|state| state.roster.clone())
+    }
+
+    /// The key generations that are in use. A cluster without a roster is not encrypted.
+    pub fn key_state(&self) -> KeyState {
+        self.state.read(|state| state.roster.as_ref().map(|roster| roster.key_state()).unwrap_or_default())
+    }
+
+    /// Shares the cluster's keys with the gateways that have joined, if this member has them.
+    pub(crate) fn share_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
+        let Some((roster, key)) = self.roster().zip(self.key()) else { return Ok(()) };
+        let ring = roster.gateways_without_key().next().and_then(|_| roster.ring_for(key));
+        let statement = ring.and_then(|ring| roster.sharing(&ring, entropy));
+        statement.map_or(Ok(()), |statement| self.sign(&statement).map(drop))
     }
 
     pub(crate) fn digest(&self) -> Option<Hash> {
@@ -270,7 +292,7 @@ impl Trust {
     }
 
     /// Calls `on_change` whenever the roster has changed.
-    pub(crate) async fn watch_roster(&self, on_change: impl Fn()) {
+    pub async fn watch_roster(&self, on_change: impl Fn()) {
         let mut digest = self.digest();
         loop {
             digest = self.state.wait_for(|state| state.digest() != digest).await.digest();

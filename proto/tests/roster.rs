@@ -3,6 +3,7 @@
 use crate::homes::{Home, Machine, NOW_MS, Network, ROLE, within};
 use crate::support::{options, secret};
 use bytes::Bytes;
+use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Net as _;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{Refusal, RpcError};
@@ -56,8 +57,13 @@ async fn sign(home: &Home, statement: impl FnOnce(&Roster) -> Statement) {
 
 async fn invite(registrar: &Home, n: u8, expires_ms: u64) -> Token {
     let token = Token::new([n; 16], root().id(), vec!["nowhere".into(), "paris".into()]);
-    let invitation =
-        Invitation { key: token.key().id(), grant: grant("new"), registrar: registrar.id, expires_ms };
+    let invitation = Invitation {
+        key: token.key().id(),
+        grant: grant("new"),
+        registrar: registrar.id,
+        expires_ms,
+        keys: KeyState::default(),
+    };
     sign(registrar, |_| Statement::Invite(invitation)).await;
     token
 }

@@ -116,6 +116,7 @@ fn upload() -> UploadRow {
         created_ms: 1,
         state: UploadState::Closed,
         completed: None,
+        sealed: None,
     }
 }
 

@@ -6,6 +6,7 @@ use hayloft_common::env::Env;
 use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
 use hayloft_common::schema::{
     ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
@@ -24,6 +25,7 @@ fn row(writer: usize, i: usize, inline: usize) -> RowBytes {
         checksum: None,
         parts: vec![],
         data: ObjectData::Inline(vec![7; inline]),
+        sealed: None,
     };
     let mut id = [0; 16];
     id[..8].copy_from_slice(&(i as u64).to_le_bytes());
@@ -35,6 +37,7 @@ fn row(writer: usize, i: usize, inline: usize) -> RowBytes {
         etag: hex::encode(id),
         checksum: None,
         detail: Some(Box::new(detail)),
+        extension: VersionExtension::default(),
     };
     let row = ObjectRow {
         bucket: BucketId([(writer % 16) as u8; 16]),

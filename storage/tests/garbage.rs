@@ -166,7 +166,7 @@ fn upload(closed: bool) -> UploadRow {
     let open = UploadState::Open { metadata: ObjectMetadata::default(), checksum: None };
     let state = if closed { UploadState::Closed } else { open };
     let (key, upload) = ("k".into(), UploadId([9; 16]));
-    UploadRow { bucket: BUCKET, shard: 0, key, upload, created_ms: 1, state, completed: None }
+    UploadRow { bucket: BUCKET, shard: 0, key, upload, created_ms: 1, state, completed: None, sealed: None }
 }
 
 fn part_owner(number: u16) -> BlockOwner {
@@ -184,6 +184,7 @@ async fn put_part(cluster: &TestCluster, number: u16, id: u8, micros: u64) {
         checksum: None,
         blocks,
         manifest_chunks: 0,
+        sealed: None,
     });
     let stamp = Stamp { micros, writer: 1 };
     let (key, upload) = ("k".into(), UploadId([9; 16]));
@@ -224,11 +225,12 @@ fn block_lists_in_rows_of_their_own_go_with_their_version() {
                 chunk: chunk as u32,
                 blocks: blocks.to_vec(),
                 deleted: false,
+                sealed: None,
             };
             cluster.put(&chunks.map(row).collect::<Vec<_>>()).await;
         };
         // The object first: nobody renews these references, and on a busy machine so many take longer than they last.
-        let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32 };
+        let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32, key: None };
         let blocks: Vec<_> = plain.iter().map(entry).collect();
         let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();
         let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec() };
@@ -292,7 +294,7 @@ fn how_long_many_deleted_objects_take() {
         let cluster = TestCluster::start(settings).await;
         let clock = hayloft_common::env::Env::real();
         let id = |n: u64| VersionId([n.to_le_bytes(), [7; 8]].concat().try_into().unwrap());
-        let block = |n: u64| BlockEntry { hash: Hash::of(&n.to_le_bytes()), len: 10 };
+        let block = |n: u64| BlockEntry { hash: Hash::of(&n.to_le_bytes()), len: 10, key: None };
         let key = |n: u64| format!("key{n:08}");
         let numbers: Vec<u64> = (0..OBJECTS).collect();
         for chunk in numbers.chunks(500) {

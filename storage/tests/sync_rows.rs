@@ -8,7 +8,7 @@ use hayloft_common::id::{BucketId, ClusterId, NodeId, VersionId};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion,
-    Slot, TableId,
+    Slot, TableId, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message;
@@ -36,8 +36,13 @@ fn object(bucket: u8, key: &str, micros: u64, inline: usize) -> RowBytes {
         ObjectState::Tombstone
     } else {
         let data = ObjectData::Inline(vec![micros as u8; inline]);
-        let detail =
-            ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+        let detail = ObjectDetail {
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+            parts: vec![],
+            data,
+            sealed: None,
+        };
         ObjectState::Live(Box::new(ObjectVersion {
             id: VersionId([micros as u8; 16]),
             modified_ms: 0,
@@ -45,6 +50,7 @@ fn object(bucket: u8, key: &str, micros: u64, inline: usize) -> RowBytes {
             etag: "0123456789abcdef0123456789abcdef".into(),
             checksum: None,
             detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
         }))
     };
     let (slot, stamp) = (Slot::Null, Stamp { micros, writer: 1 });

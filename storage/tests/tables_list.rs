@@ -5,7 +5,7 @@ use hayloft_common::codec;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
     ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Row, Slot, TableId,
-    sort_key,
+    VersionExtension, sort_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, RowBytes, WriteMode};
@@ -20,7 +20,13 @@ const BUCKET: BucketId = BucketId([1; 16]);
 
 fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
     let data = ObjectData::Inline(vec![]);
-    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: vec![],
+        data,
+        sealed: None,
+    };
     let version = ObjectVersion {
         id: VersionId([1; 16]),
         modified_ms: 0,
@@ -28,6 +34,7 @@ fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
         etag: "e".into(),
         checksum: None,
         detail: Some(Box::new(detail)),
+        extension: VersionExtension::default(),
     };
     let state = if live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
     ObjectRow {

@@ -7,7 +7,7 @@ use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
     ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState,
-    index_partition_key,
+    VersionExtension, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
@@ -56,12 +56,18 @@ fn place() -> impl Strategy<Value = (BucketId, u16)> {
 }
 
 fn blocks(n: usize, seed: u8) -> Vec<BlockEntry> {
-    (0..n).map(|i| BlockEntry { hash: Hash([seed + i as u8; 32]), len: 10 }).collect()
+    (0..n).map(|i| BlockEntry { hash: Hash([seed + i as u8; 32]), len: 10, key: None }).collect()
 }
 
 fn version(id: u8, n: usize, inline: bool) -> ObjectState {
     let data = if inline { ObjectData::Inline(vec![id; 10 * n]) } else { ObjectData::Blocks(blocks(n, id)) };
-    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: vec![],
+        data,
+        sealed: None,
+    };
     ObjectState::Live(Box::new(ObjectVersion {
         id: VersionId([id; 16]),
         modified_ms: 0,
@@ -69,6 +75,7 @@ fn version(id: u8, n: usize, inline: bool) -> ObjectState {
         etag: format!("{id}"),
         checksum: None,
         detail: Some(Box::new(detail)),
+        extension: VersionExtension::default(),
     }))
 }
 
@@ -90,6 +97,7 @@ fn any_row() -> impl Strategy<Value = Any> {
             created_ms: 1,
             state,
             completed: None,
+            sealed: None,
         })
     });
     let part_state = prop_oneof![
@@ -101,8 +109,7 @@ fn any_row() -> impl Strategy<Value = Any> {
             md5: [id; 16],
             checksum: None,
             blocks: blocks(n, id),
-            manifest_chunks: 0,
-        })),
+            manifest_chunks: 0, sealed: None })),
     ];
     let part = (place(), 1u16..3, stamp(), part_state).prop_map(|((bucket, shard), number, stamp, state)| {
         let upload = UploadId([1; 16]);

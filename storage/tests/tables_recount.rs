@@ -4,6 +4,7 @@ use hayloft_common::codec;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
     ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, TableId,
+    VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
@@ -21,8 +22,13 @@ fn object(key: &str, micros: u64, size: u64) -> RowBytes {
         ObjectState::Tombstone
     } else {
         let data = ObjectData::Inline(vec![1; size as usize]);
-        let detail =
-            ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+        let detail = ObjectDetail {
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+            parts: vec![],
+            data,
+            sealed: None,
+        };
         ObjectState::Live(Box::new(ObjectVersion {
             id: VersionId([micros as u8; 16]),
             modified_ms: 0,
@@ -30,6 +36,7 @@ fn object(key: &str, micros: u64, size: u64) -> RowBytes {
             etag: "e".into(),
             checksum: None,
             detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
         }))
     };
     let (slot, stamp) = (Slot::Null, Stamp { micros, writer: 1 });

@@ -8,7 +8,7 @@ use hayloft_common::id::{BucketId, UploadId, VersionId};
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, FloorRow, ManifestRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow,
     ObjectState, ObjectVersion, PartRow, PartState, PartVersion, Row, Slot, TableId, UploadRow, UploadState,
-    index_partition_key,
+    VersionExtension, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, RowBytes, RowOutcome, WriteMode};
@@ -39,7 +39,13 @@ fn stamp(micros: u64) -> Stamp {
 
 fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
     let data = ObjectData::Inline(vec![micros as u8; 10]);
-    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: vec![],
+        data,
+        sealed: None,
+    };
     let version = ObjectVersion {
         id: VersionId([micros as u8; 16]),
         modified_ms: 0,
@@ -47,6 +53,7 @@ fn object(bucket: u8, key: &str, micros: u64, live: bool) -> ObjectRow {
         etag: "e".into(),
         checksum: None,
         detail: Some(Box::new(detail)),
+        extension: VersionExtension::default(),
     };
     let state = if live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
     let (bucket, key, slot, stamp) = (BucketId([bucket; 16]), key.into(), Slot::Null, stamp(micros));
@@ -57,7 +64,7 @@ fn upload(bucket: u8, closed: bool) -> UploadRow {
     let open = UploadState::Open { metadata: ObjectMetadata::default(), checksum: None };
     let state = if closed { UploadState::Closed } else { open };
     let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
-    UploadRow { bucket, shard: 0, key, upload, created_ms: 1, state, completed: None }
+    UploadRow { bucket, shard: 0, key, upload, created_ms: 1, state, completed: None, sealed: None }
 }
 
 fn part(bucket: u8, number: u16, micros: u64, live: bool) -> PartRow {
@@ -69,6 +76,7 @@ fn part(bucket: u8, number: u16, micros: u64, live: bool) -> PartRow {
         checksum: None,
         blocks: vec![],
         manifest_chunks: 0,
+        sealed: None,
     };
     let state = if live { PartState::Live(version) } else { PartState::Tombstone };
     let (bucket, key, upload) = (BucketId([bucket; 16]), "k".into(), UploadId([bucket; 16]));
@@ -98,7 +106,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (0u8..6, 0u8..3, any::<bool>()).prop_map(|(b, v, deleted)| bytes(&reference(b, v, deleted))),
         1 => (0u8..4, any::<bool>()).prop_map(|(v, deleted)| {
             let version = VersionId([v; 16]);
-            bytes(&ManifestRow { version, chunk: 0, blocks: vec![], deleted })
+            bytes(&ManifestRow { version, chunk: 0, blocks: vec![], deleted, sealed: None })
         }),
     ];
     let mode = prop_oneof![Just(WriteMode::Put), Just(WriteMode::Merge)];

@@ -9,7 +9,7 @@ use hayloft_common::layout::compute;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
     BlockEntry, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
-    TableId, index_partition_key,
+    TableId, VersionExtension, index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::body::Body;
@@ -42,7 +42,9 @@ fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
             checksum: None,
             parts: Vec::new(),
             data: ObjectData::Blocks(vec![entry]),
+            sealed: None,
         })),
+        extension: VersionExtension::default(),
     };
     let state = data.map_or(ObjectState::Tombstone, |entry| ObjectState::Live(Box::new(version(entry))));
     let stamp = Stamp { micros, writer: 1 };
@@ -53,7 +55,7 @@ fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
 
 async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOutcome) {
     let (hash, envelope) = block(n, len);
-    let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32 }))];
+    let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32, key: None }))];
     let put = PutBlock { block: hash, reference: reference(hash, false), reader: None };
     let message = PutWhole { put, write: WriteRows { mode: WriteMode::Put, rows } };
     let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();

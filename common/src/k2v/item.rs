@@ -7,7 +7,7 @@
 //! Writers that have no value left are remembered so that what was superseded stays so wherever it turns up, up to
 //! [`K2V_WRITERS`] in all. What that costs: `common/docs/k2v-causality.md`, "A writer is one run of a gateway".
 
-use super::{Context, MAX_TIME, WriterId};
+use super::{Context, MAX_TIME, WriterId, sealed_value};
 use crate::limits::{K2V_WRITERS, MAX_K2V_WRITERS};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,9 +39,12 @@ impl WriterState {
         self.discard(other.up_to);
         for (time, value) in other.values.iter().filter(|(time, _)| *time > self.up_to) {
             match self.values.binary_search_by_key(time, |(time, _)| *time) {
-                // One dot has one value; if two say otherwise (no honest node does) all replicas choose the same.
+                // One dot has one value, whose form under the newest key wins.
                 Ok(at) => {
-                    if *value > self.values[at].1 {
+                    let rank = |value: &Option<Bytes>| {
+                        (value.as_deref().map(sealed_value::generation), value.clone())
+                    };
+                    if rank(value) > rank(&self.values[at].1) {
                         self.values[at].1.clone_from(value);
                     }
                 }
@@ -104,6 +107,11 @@ impl Item {
         })
     }
 
+    /// The values that are not deletions, to change their stored form.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Bytes> {
+        self.writers.values_mut().flat_map(|state| &mut state.values).filter_map(|(_, value)| value.as_mut())
+    }
+
     /// Whether every value is a deletion (or there is none).
     pub fn is_tombstone(&self) -> bool {
         self.dots().all(|(_, _, value)| value.is_none())
@@ -164,13 +172,14 @@ impl Item {
 
     /// Bytes of all values, equal ones as often as they are stored.
     pub fn value_bytes(&self) -> usize {
-        self.dots().filter_map(|(_, _, value)| value).map(Bytes::len).sum()
+        self.dots().filter_map(|(_, _, value)| value).map(|value| sealed_value::plain_len(value)).sum()
     }
 
     /// What an item counts for: the number of its distinct values, deletions left out, and their bytes.
     pub fn size(&self) -> (u64, u64) {
         let values = self.values().into_iter().flatten();
-        values.fold((0, 0), |(count, bytes), value| (count + 1, bytes + value.len() as u64))
+        values
+            .fold((0, 0), |(count, bytes), value| (count + 1, bytes + sealed_value::plain_len(value) as u64))
     }
 
     /// Whether no honest node made it: times out of order or range, more writers than are taken.

@@ -16,6 +16,7 @@ mod context;
 mod item;
 mod marker;
 mod range;
+pub mod sealed_value;
 #[cfg(test)]
 mod tests;
 

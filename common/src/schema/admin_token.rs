@@ -3,6 +3,7 @@
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww};
+use crate::crypt::Tag;
 use crate::hash::Hash;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,9 @@ pub struct AdminTokenRow {
     pub expires_ms: Lww<Option<u64>>,
     /// Names of endpoints, `Metrics`, or `*` for all.
     pub scope: Lww<Vec<String>>,
+    /// In a stored row of an encrypted cluster: authenticates the fields that are not registers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<Tag>,
 }
 
 impl AdminTokenRow {
@@ -51,7 +55,9 @@ impl Row for AdminTokenRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        self.deleted |= other.deleted;
+        // These fields are authenticated together, so all of them are taken from one side.
+        let fixed = |row: &Self| (row.deleted, row.tag, row.secret, row.created_ms);
+        (self.deleted, self.tag, self.secret, self.created_ms) = fixed(self).max(fixed(other));
         self.name.merge(&other.name);
         self.expires_ms.merge(&other.expires_ms);
         self.scope.merge(&other.scope);

@@ -5,6 +5,7 @@
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww, LwwMap};
+use crate::crypt::Tag;
 use crate::id::BucketId;
 use crate::limits;
 use crate::stamp::Stamp;
@@ -34,6 +35,9 @@ pub struct BucketRow {
     /// No quotas in rows that predate the field.
     #[serde(default)]
     pub quotas: Lww<Quotas>,
+    /// In a stored row of an encrypted cluster: authenticates the fields that are not registers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<Tag>,
 }
 
 impl Format for BucketRow {
@@ -59,9 +63,9 @@ impl Row for BucketRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        self.created_ms = self.created_ms.max(other.created_ms);
-        self.index_shards = self.index_shards.max(other.index_shards);
-        self.deleted |= other.deleted;
+        // These fields are authenticated together, so all of them are taken from one side.
+        let fixed = |row: &Self| (row.deleted, row.tag, row.created_ms, row.index_shards);
+        (self.deleted, self.tag, self.created_ms, self.index_shards) = fixed(self).max(fixed(other));
         Crdt::merge(&mut self.aliases, &other.aliases);
         self.monotonic_reads.merge(&other.monotonic_reads);
         self.quotas.merge(&other.quotas);
@@ -145,6 +149,7 @@ mod tests {
             aliases: [("n".to_owned(), alias)].into(),
             monotonic_reads,
             quotas,
+            tag: None,
         }
     }
 

@@ -6,7 +6,7 @@
 use super::{Row, RowError, TableId, rule};
 use crate::codec::Format;
 use crate::id::BucketId;
-use crate::k2v::Item;
+use crate::k2v::{Item, sealed_value};
 use crate::limits::{K2V_WRITERS, MAX_K2V_ITEM, MAX_K2V_KEY, MAX_K2V_ROW, MAX_K2V_VALUE};
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,9 @@ impl Row for K2vItemRow {
         rule(t, self.partition_key.len() <= MAX_K2V_KEY, "partition key length")?;
         rule(t, self.sort_key.len() <= MAX_K2V_KEY, "sort key length")?;
         rule(t, self.item.is_valid(), "dots out of order or range, or too many writers")?;
-        let fits = |value: Option<&bytes::Bytes>| value.is_none_or(|value| value.len() <= MAX_K2V_VALUE);
+        let fits = |value: Option<&bytes::Bytes>| {
+            value.is_none_or(|value| sealed_value::plain_len(value) <= MAX_K2V_VALUE)
+        };
         rule(t, self.item.dots().all(|(_, _, value)| fits(value)), "value length")
     }
 }

@@ -5,6 +5,7 @@
 use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::codec::Format;
 use crate::crdt::{Crdt, Lww, LwwMap};
+use crate::crypt::Sealed;
 use crate::env::Env;
 use crate::id::BucketId;
 use crate::stamp::Stamp;
@@ -66,6 +67,9 @@ pub struct KeyRow {
     pub buckets: LwwMap<BucketId, Permissions>,
     /// Bucket aliases that only this key sees.
     pub local_aliases: LwwMap<String, Option<BucketId>>,
+    /// In a stored row of an encrypted cluster: the secret. The field `secret` is then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
 }
 
 impl fmt::Debug for KeyRow {
@@ -90,12 +94,14 @@ impl Row for KeyRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        // These fields never change. Taking the maximum keeps the merge commutative for any input.
-        if other.secret > self.secret {
+        // These fields are authenticated together, so all of them are taken from one side.
+        if (other.deleted, &other.sealed, &other.secret, other.created_ms)
+            > (self.deleted, &self.sealed, &self.secret, self.created_ms)
+        {
+            (self.deleted, self.created_ms) = (other.deleted, other.created_ms);
+            self.sealed.clone_from(&other.sealed);
             self.secret.clone_from(&other.secret);
         }
-        self.created_ms = self.created_ms.max(other.created_ms);
-        self.deleted |= other.deleted;
         self.name.merge(&other.name);
         self.expires_ms.merge(&other.expires_ms);
         self.create_bucket.merge(&other.create_bucket);

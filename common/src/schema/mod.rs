@@ -31,7 +31,7 @@ pub use lock::{Lock, Retention, RetentionMode};
 pub use metadata::{ChecksumMethod, ImportMark, Initiator, ObjectMetadata};
 pub use object::{
     BlockEntry, ManifestRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry,
-    Slot, index_partition_key, index_shard,
+    Slot, VersionExtension, index_partition_key, index_shard,
 };
 pub use part::{PartRow, PartState, PartVersion};
 pub use setting::SettingsRow;

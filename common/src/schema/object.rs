@@ -8,6 +8,7 @@ use super::metadata::ObjectMetadata;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::{self, CodecError, Format};
 use crate::crdt::wins;
+use crate::crypt::{BlockKey, Generation, PLAINTEXT, Sealed};
 use crate::hash::Hash;
 use crate::id::{BucketId, VersionId};
 use crate::limits;
@@ -62,6 +63,37 @@ pub struct ObjectVersion {
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// `None` in rows read without it.
     pub detail: Option<Box<ObjectDetail>>,
+    #[serde(default, skip_serializing_if = "VersionExtension::is_empty")]
+    pub extension: VersionExtension,
+}
+
+/// The fields of a version that only encrypted clusters use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionExtension {
+    /// Names the version's block references and manifest rows, if its blocks were replaced by encrypted ones.
+    pub blocks_id: Option<VersionId>,
+    /// In a stored row: the `ETag` ([`crate::sealing`]).
+    pub sealed: Option<Sealed>,
+    /// In a stored row that is sealed: its blocks have yet to be encrypted.
+    pub has_plain_blocks: bool,
+}
+
+impl VersionExtension {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl ObjectVersion {
+    /// The id under which the version's block references and manifest rows are stored.
+    pub fn blocks_id(&self) -> VersionId {
+        self.extension.blocks_id.unwrap_or(self.id)
+    }
+
+    /// The key generation of the stored form.
+    pub fn generation(&self) -> Generation {
+        Sealed::generation_of(self.extension.sealed.as_ref())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +103,9 @@ pub struct ObjectDetail {
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
     pub data: ObjectData,
+    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the blocks' names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
 }
 
 /// Where the bytes are.
@@ -83,15 +118,43 @@ pub enum ObjectData {
     /// In the blocks of the manifest rows 0, 1, … of this version. Entry `i` is the offset in the object
     /// of the first byte of row `i`; `first` repeats the first blocks, so that reading can start at once.
     Manifest { chunk_offsets: Vec<u64>, first: Vec<BlockEntry> },
+    /// In the row itself, as the ciphertext of one block. Used with a customer's key.
+    InlineBlock {
+        entry: BlockEntry,
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+}
+
+impl ObjectData {
+    /// Whether the blocks that the row lists are not encrypted. A version's blocks are either all encrypted, or none is.
+    pub fn has_plain_blocks(&self) -> bool {
+        match self {
+            Self::Inline(_) | Self::InlineBlock { .. } => false,
+            Self::Blocks(blocks) | Self::Manifest { first: blocks, .. } => {
+                blocks.iter().any(|block| block.key.is_none())
+            }
+        }
+    }
 }
 
 /// One block of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockEntry {
-    /// Hash of the plain block.
+    /// Hash of the plain block, or of its ciphertext if it is encrypted.
     pub hash: Hash,
     /// Plain bytes in the block.
     pub len: u32,
+    /// Set if the block is encrypted. Sealed rows keep it out of the nodes' sight.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<BlockKey>,
+}
+
+impl BlockEntry {
+    /// The number of bytes that `hash` covers.
+    pub fn stored_len(&self) -> usize {
+        self.key.map_or(self.len as usize, |key| key.stored_len())
+    }
 }
 
 /// One part of a completed multipart object.
@@ -163,7 +226,8 @@ impl Row for ObjectRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        if wins(other.stamp, &other.state, self.stamp, &self.state) {
+        let rank = |row: &Self| (row.stamp, row.live().map_or(PLAINTEXT, ObjectVersion::generation));
+        if wins(rank(other), &other.state, rank(self), &self.state) {
             self.stamp = other.stamp;
             self.state = other.state.clone();
         }
@@ -201,6 +265,16 @@ impl Row for ObjectRow {
         let detail =
             version.detail.as_ref().ok_or(RowError::Rule { table: t.name(), rule: "detail missing" })?;
         match &detail.data {
+            ObjectData::Inline(data) if detail.sealed.is_some() => {
+                rule(t, data.is_empty() && version.size <= limits::MAX_INLINE as u64, "inline length")
+            }
+            ObjectData::InlineBlock { entry, bytes } => rule(
+                t,
+                version.size <= limits::MAX_INLINE as u64
+                    && u64::from(entry.len) == version.size
+                    && bytes.len() == entry.stored_len(),
+                "inline length",
+            ),
             ObjectData::Inline(data) => rule(
                 t,
                 data.len() <= limits::MAX_INLINE && data.len() as u64 == version.size,
@@ -226,6 +300,9 @@ pub struct ManifestRow {
     pub chunk: u32,
     pub blocks: Vec<BlockEntry>,
     pub deleted: bool,
+    /// In a stored row of an encrypted cluster: the keys of the blocks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
 }
 
 impl Format for ManifestRow {
@@ -247,7 +324,9 @@ impl Row for ManifestRow {
         self.deleted |= other.deleted;
         if self.deleted {
             self.blocks.clear();
-        } else if other.blocks.len() > self.blocks.len() {
+            self.sealed = None;
+        } else if (&other.sealed, other.blocks.len()) > (&self.sealed, self.blocks.len()) {
+            self.sealed.clone_from(&other.sealed);
             self.blocks.clone_from(&other.blocks);
         }
     }

@@ -8,6 +8,7 @@ use super::object::{BlockEntry, index_partition_key};
 use super::{Row, RowError, TableId, UploadRow, rule};
 use crate::codec::Format;
 use crate::crdt::wins;
+use crate::crypt::Sealed;
 use crate::id::{BucketId, UploadId, VersionId};
 use crate::limits;
 use crate::stamp::Stamp;
@@ -43,6 +44,9 @@ pub struct PartVersion {
     /// All its blocks, unless `manifest_chunks` says that they stand in that many manifest rows.
     pub blocks: Vec<BlockEntry>,
     pub manifest_chunks: u32,
+    /// In a stored row of an encrypted cluster: the whole part. The other fields then lack the digests and the blocks' keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
 }
 
 impl Format for PartRow {
@@ -78,7 +82,9 @@ impl Row for PartRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        if wins(other.stamp, &other.state, self.stamp, &self.state) {
+        let rank =
+            |row: &Self| (row.stamp, Sealed::generation_of(row.live().and_then(|part| part.sealed.as_ref())));
+        if wins(rank(other), &other.state, rank(self), &self.state) {
             self.stamp = other.stamp;
             self.state = other.state.clone();
         }

@@ -5,6 +5,7 @@ use crate::codec;
 use crate::crdt::{Lww, LwwMap};
 use crate::hash::Hash;
 use crate::id::{BucketId, UploadId, VersionId};
+use crate::schema::VersionExtension;
 use proptest::prelude::*;
 
 fn law<R: Row + std::fmt::Debug>(a: &R, b: &R, c: &R) {
@@ -32,7 +33,7 @@ fn stamp() -> impl Strategy<Value = Stamp> {
 }
 
 fn entry() -> impl Strategy<Value = BlockEntry> {
-    (0u8..4).prop_map(|n| BlockEntry { hash: Hash([n; 32]), len: 1 })
+    (0u8..4).prop_map(|n| BlockEntry { hash: Hash([n; 32]), len: 1, key: None })
 }
 
 fn object() -> impl Strategy<Value = ObjectRow> {
@@ -42,6 +43,7 @@ fn object() -> impl Strategy<Value = ObjectRow> {
             checksum: None,
             parts: vec![],
             data: ObjectData::Inline(vec![id; size]),
+            sealed: None,
         };
         ObjectState::Live(Box::new(ObjectVersion {
             id: VersionId([id; 16]),
@@ -50,6 +52,7 @@ fn object() -> impl Strategy<Value = ObjectRow> {
             etag: "e".into(),
             checksum: None,
             detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
         }))
     });
     (stamp(), prop_oneof![Just(ObjectState::Tombstone), live]).prop_map(|(stamp, state)| ObjectRow {
@@ -67,8 +70,9 @@ fn manifest() -> impl Strategy<Value = ManifestRow> {
     (0usize..4, any::<bool>()).prop_map(|(n, deleted)| ManifestRow {
         version: VersionId([1; 16]),
         chunk: 0,
-        blocks: if deleted { vec![] } else { vec![BlockEntry { hash: Hash([7; 32]), len: 1 }; n] },
+        blocks: if deleted { vec![] } else { vec![BlockEntry { hash: Hash([7; 32]), len: 1, key: None }; n] },
         deleted,
+        sealed: None,
     })
 }
 
@@ -86,6 +90,7 @@ fn upload() -> impl Strategy<Value = UploadRow> {
         created_ms,
         state,
         completed,
+        sealed: None,
     })
 }
 
@@ -99,6 +104,7 @@ fn part() -> impl Strategy<Value = PartRow> {
             checksum: None,
             blocks,
             manifest_chunks: 0,
+            sealed: None,
         })
     });
     (stamp(), prop_oneof![Just(PartState::Tombstone), live]).prop_map(|(stamp, state)| PartRow {
@@ -140,6 +146,7 @@ fn bucket() -> impl Strategy<Value = BucketRow> {
             aliases: aliases.into_iter().map(|(k, (s, v))| (k, Lww::new(s, v))).collect(),
             monotonic_reads: Lww::new(s, on),
             quotas,
+            tag: None,
         },
     )
 }
@@ -158,6 +165,7 @@ fn key() -> impl Strategy<Value = KeyRow> {
         create_bucket: Lww::new(other, deleted),
         buckets,
         local_aliases: LwwMap::new(),
+        sealed: None,
     })
 }
 
@@ -170,6 +178,7 @@ fn admin_token() -> impl Strategy<Value = AdminTokenRow> {
         scope: Lww::new(other, vec![name.clone()]),
         name: Lww::new(s, name),
         expires_ms: Lww::new(other, None),
+        tag: None,
     })
 }
 

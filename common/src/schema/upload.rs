@@ -8,6 +8,8 @@ use super::metadata::ObjectMetadata;
 use super::object::index_partition_key;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::Format;
+use crate::crdt::wins;
+use crate::crypt::Sealed;
 use crate::id::{BucketId, UploadId};
 use crate::limits;
 use crate::stamp::Stamp;
@@ -26,6 +28,9 @@ pub struct UploadRow {
     /// have left both on too few nodes. `None` if the upload is open or aborted, or the row predates the field.
     #[serde(default)]
     pub completed: Option<Stamp>,
+    /// In a stored row of an encrypted cluster: the metadata of the open upload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,20 +64,13 @@ impl Row for UploadRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        if other.state == UploadState::Closed {
-            self.state = UploadState::Closed;
-        }
         self.completed = self.completed.max(other.completed);
         // These fields never change. Taking the maximum keeps the merge commutative for any input.
         self.created_ms = self.created_ms.max(other.created_ms);
-        if let (
-            UploadState::Open { metadata: ours, checksum: our_sum },
-            UploadState::Open { metadata, checksum },
-        ) = (&mut self.state, &other.state)
-            && rmp_serde::to_vec(&(metadata, checksum)).ok() > rmp_serde::to_vec(&(&*ours, &*our_sum)).ok()
-        {
-            ours.clone_from(metadata);
-            *our_sum = *checksum;
+        if self.state == UploadState::Closed || other.state == UploadState::Closed {
+            (self.state, self.sealed) = (UploadState::Closed, None);
+        } else if wins(other.sealed.as_ref(), &other.state, self.sealed.as_ref(), &self.state) {
+            (self.state, self.sealed) = (other.state.clone(), other.sealed.clone());
         }
     }
 

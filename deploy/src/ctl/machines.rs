@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
+use hayloft_common::crypt::KeyState;
 use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
@@ -143,6 +144,7 @@ async fn invite_signed(
         },
         registrar: plan.registrar.id,
         expires_ms: read_iso(&plan.expires).context("the gateway sent an invalid expiry")?,
+        keys: KeyState::default(),
     })];
     statements.extend((!plan.replaces.is_empty()).then(|| signer.roster.removal(plan.replaces.clone())));
     let json =

@@ -31,6 +31,7 @@ fn unnamed_key() -> Arc<KeyRow> {
         create_bucket: Lww::default(),
         buckets: LwwMap::new(),
         local_aliases: LwwMap::new(),
+        sealed: None,
     })
 }
 

@@ -334,7 +334,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn entry(i: u8, len: u32) -> BlockEntry {
-        BlockEntry { hash: Hash([i; 32]), len }
+        BlockEntry { hash: Hash([i; 32]), len, key: None }
     }
 
     proptest! {

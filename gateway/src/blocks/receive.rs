@@ -374,7 +374,7 @@ impl<'a> Receiver<'a> {
             },
             None => raw,
         };
-        Ok(Sealed { entry: BlockEntry { hash, len: len as u32 }, envelope })
+        Ok(Sealed { entry: BlockEntry { hash, len: len as u32, key: None }, envelope })
     }
 
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {

@@ -99,7 +99,13 @@ impl Blocks {
     ) -> Result<(), DomainError> {
         let rows: Vec<_> = (0u32..)
             .zip(blocks.chunks(MANIFEST_CHUNK))
-            .map(|(chunk, blocks)| ManifestRow { version, chunk, blocks: blocks.to_vec(), deleted: false })
+            .map(|(chunk, blocks)| ManifestRow {
+                version,
+                chunk,
+                blocks: blocks.to_vec(),
+                deleted: false,
+                sealed: None,
+            })
             .map(|row| row_bytes(&row))
             .collect();
         // A frame holds some ten chunks of 36 KiB with ease.

@@ -168,6 +168,7 @@ impl Control {
             aliases: LwwMap::new(),
             monotonic_reads: Lww::default(),
             quotas: Lww::default(),
+            tag: None,
         };
         self.rows.write_merge(&row).await?;
         if let Some((key, permissions)) = &new.allow {

@@ -102,6 +102,7 @@ impl Control {
             create_bucket: Lww::new(stamp, new.create_bucket),
             buckets: LwwMap::new(),
             local_aliases: LwwMap::new(),
+            sealed: None,
         };
         row.validate().map_err(|e| DomainError::InvalidArgument { reason: e.to_string() })?;
         self.rows.write_merge(&row).await?;

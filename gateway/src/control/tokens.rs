@@ -76,6 +76,7 @@ impl Control {
             expires_ms: Lww::new(stamp, new.expires_ms.flatten()),
             scope: Lww::new(stamp, new.scope.unwrap_or_default()),
             id: id.clone(),
+            tag: None,
         };
         self.write_admin_token(&row).await?;
         Ok((row, format!("{id}.{text}")))
@@ -124,6 +125,7 @@ impl Control {
             name: Lww::new(stamp, String::new()),
             expires_ms: Lww::new(stamp, Some(until_secs.saturating_mul(1000))),
             scope: Lww::new(stamp, Vec::new()),
+            tag: None,
         };
         self.write_admin_token(&row).await
     }

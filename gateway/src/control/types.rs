@@ -44,6 +44,7 @@ impl Bucket {
             aliases: [].into(),
             monotonic_reads: hayloft_common::crdt::Lww::default(),
             quotas: hayloft_common::crdt::Lww::default(),
+            tag: None,
         };
         Self { name: String::new(), row }
     }

@@ -54,6 +54,7 @@ mod tests {
     use crate::domain::VersionName;
     use hayloft_common::id::VersionId;
     use hayloft_common::schema::ObjectVersion;
+    use hayloft_common::schema::VersionExtension;
     use hayloft_common::stamp::Stamp;
 
     #[test]
@@ -70,6 +71,7 @@ mod tests {
                 etag: if is_marker { String::new() } else { "e".to_owned() },
                 checksum: None,
                 detail: None,
+                extension: VersionExtension::default(),
             },
         };
         let mut ages = Ages::default();

@@ -109,6 +109,7 @@ mod tests {
                 checksum: Some(store_in_part(&whole)),
                 blocks: Vec::new(),
                 manifest_chunks: 0,
+                sealed: None,
             };
             assert_eq!(of_part(&part).as_ref(), Some(&whole));
 
@@ -120,8 +121,13 @@ mod tests {
             let checksum = store_in_object(Some(&whole), &mut metadata);
             assert_eq!(metadata.raw_entries().len(), usize::from(checksum.is_none()));
             assert!(metadata.raw_entries().iter().all(|(name, _)| http::HeaderName::try_from(name).is_err()));
-            let detail =
-                ObjectDetail { metadata, checksum, parts: Vec::new(), data: ObjectData::Inline(Vec::new()) };
+            let detail = ObjectDetail {
+                metadata,
+                checksum,
+                parts: Vec::new(),
+                data: ObjectData::Inline(Vec::new()),
+                sealed: None,
+            };
             assert_eq!(of_object(&detail), Some(whole));
         }
     }

@@ -35,7 +35,7 @@ use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
     BlockOwner, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry,
-    place_of,
+    VersionExtension, place_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -132,7 +132,7 @@ impl Objects {
             None => (etag, self.rows.env.wall_millis(), None),
         };
         let stored = checksums::store_in_object(checksum.as_ref(), &mut metadata);
-        let detail = ObjectDetail { metadata, checksum: stored, parts, data };
+        let detail = ObjectDetail { metadata, checksum: stored, parts, data, sealed: None };
         let version = ObjectVersion {
             id: version,
             modified_ms,
@@ -140,6 +140,7 @@ impl Objects {
             etag: etag.clone(),
             checksum: detail.checksum.as_ref().map(|c| (c.algorithm, c.kind)),
             detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
         };
         let owner = owner(&bucket, &key);
         let (bucket, key) = (&*bucket, &*key);

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -28,10 +28,23 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
-    let detail =
-        ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: Vec::new(), data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: Vec::new(),
+        data,
+        sealed: None,
+    };
     let (etag, detail) = (String::new(), Some(Box::new(detail)));
-    ObjectVersion { id, modified_ms, size: 0, etag, checksum: None, detail }
+    ObjectVersion {
+        id,
+        modified_ms,
+        size: 0,
+        etag,
+        checksum: None,
+        detail,
+        extension: VersionExtension::default(),
+    }
 }
 
 fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {

@@ -15,7 +15,9 @@ use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Precondition;
 use async_trait::async_trait;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{
+    ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+};
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
@@ -119,8 +121,17 @@ impl Objects {
         let (id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
         let _admitted = self.admit_object(&bucket, &key, size).await?;
         let (data, referred) = self.receive_noncurrent(&bucket, &key, id, &checks, body).await?;
-        let detail = Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data }));
-        let version = ObjectVersion { id, modified_ms: at.modified_ms, size, etag, checksum: None, detail };
+        let detail =
+            Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
+        let version = ObjectVersion {
+            id,
+            modified_ms: at.modified_ms,
+            size,
+            etag,
+            checksum: None,
+            detail,
+            extension: VersionExtension::default(),
+        };
         self.write_noncurrent(&bucket, &key, version, referred, at).await
     }
 

@@ -68,7 +68,8 @@ mod tests {
         let memory = KnownParts::new(10);
         let part = |n: u8| KnownPart {
             id: VersionId([n; 16]),
-            blocks: vec![BlockEntry { hash: hayloft_common::hash::Hash::default(), len: 1 }; 4].into(),
+            blocks: vec![BlockEntry { hash: hayloft_common::hash::Hash::default(), len: 1, key: None }; 4]
+                .into(),
         };
         for n in 0..3 {
             memory.put(UploadId([1; 16]), u16::from(n), part(n));

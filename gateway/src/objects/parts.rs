@@ -183,6 +183,7 @@ impl Objects {
                 checksum: part.checksum.as_ref().map(checksums::store_in_part),
                 blocks: if in_row { blocks.clone() } else { Vec::new() },
                 manifest_chunks: if in_row { 0 } else { chunks },
+                sealed: None,
             };
             let row = PartRow {
                 bucket: upload.bucket.id(),

@@ -77,6 +77,7 @@ impl Objects {
             created_ms,
             state: UploadState::Open { metadata, checksum },
             completed: None,
+            sealed: None,
         };
         self.rows.write_put(place_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)]).await?;
         self.upload_sums.put(self.rows.env.now(), upload, create.checksum);

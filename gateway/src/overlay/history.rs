@@ -221,11 +221,20 @@ mod tests {
     use super::*;
     use crate::objects::types::VersionName;
     use hayloft_common::id::VersionId;
+    use hayloft_common::schema::VersionExtension;
     use hayloft_common::stamp::Stamp;
 
     fn version(etag: &str, modified_ms: u64, position: u64) -> ObjectVersion {
         let id = VersionId::kept(Stamp { micros: position, writer: 0 });
-        ObjectVersion { id, modified_ms, size: 0, etag: etag.to_owned(), checksum: None, detail: None }
+        ObjectVersion {
+            id,
+            modified_ms,
+            size: 0,
+            etag: etag.to_owned(),
+            checksum: None,
+            detail: None,
+            extension: VersionExtension::default(),
+        }
     }
 
     fn entry(version: ObjectVersion) -> VersionEntry {

@@ -204,6 +204,7 @@ mod tests {
     use super::*;
     use hayloft_common::id::VersionId;
     use hayloft_common::schema::ObjectVersion;
+    use hayloft_common::schema::VersionExtension;
 
     fn entries(names: &[&str], size: u64) -> Vec<Listed<ObjectEntry>> {
         let entry = |name: &&str| {
@@ -211,7 +212,15 @@ mod tests {
                 return Listed::Prefix((*name).to_owned());
             }
             let (id, etag) = (VersionId::default(), "e".to_owned());
-            let version = ObjectVersion { id, modified_ms: 0, size, etag, checksum: None, detail: None };
+            let version = ObjectVersion {
+                id,
+                modified_ms: 0,
+                size,
+                etag,
+                checksum: None,
+                detail: None,
+                extension: VersionExtension::default(),
+            };
             Listed::Entry(ObjectEntry { key: (*name).to_owned(), version })
         };
         names.iter().map(entry).collect()

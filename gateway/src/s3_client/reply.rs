@@ -11,7 +11,9 @@ use crate::s3::xml::{Element, parse};
 use hayloft_common::date::read_iso;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::setting::{AccessList, Grant, Grantee, Permission, Tag, TagSet};
-use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectVersion, Retention, RetentionMode};
+use hayloft_common::schema::{
+    Lock, ObjectData, ObjectDetail, ObjectVersion, Retention, RetentionMode, VersionExtension,
+};
 use hayloft_common::stamp::Stamp;
 use http::{HeaderMap, header};
 use std::ops::Range;
@@ -28,7 +30,15 @@ fn etag_of(text: &str) -> String {
 }
 
 fn version(modified_ms: u64, size: u64, etag: String) -> ObjectVersion {
-    ObjectVersion { id: VersionId::default(), modified_ms, size, etag, checksum: None, detail: None }
+    ObjectVersion {
+        id: VersionId::default(),
+        modified_ms,
+        size,
+        etag,
+        checksum: None,
+        detail: None,
+        extension: VersionExtension::default(),
+    }
 }
 
 /// An object, and which of its bytes come.
@@ -53,7 +63,7 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     let mut metadata = to_store_within(headers, MAX_METADATA).map_err(|e| unexpected(e.message))?;
     metadata.set_lock(lock(headers)?);
     let (md5, data) = (md5(headers, &etag), ObjectData::Inline(Vec::new()));
-    let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data };
+    let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None };
     let version = ObjectVersion {
         detail: Some(Box::new(detail)),
         ..version(modified.unwrap_or_default() * 1000, size, etag)

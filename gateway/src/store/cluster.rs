@@ -135,7 +135,8 @@ impl Asked {
 fn failed<R>(error: FanoutError<R>) -> StoreError {
     let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
     if let FanoutError::NoQuorum { errors, .. } = &error {
-        if !errors.is_empty() && errors.iter().all(|(_, e)| e.is_bad_copy()) {
+        let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
+        if !errors.is_empty() && errors.iter().all(|error| error.1.is_bad_copy() || is_rejected(error)) {
             return StoreError::Damaged(error.to_string());
         }
         if errors.iter().any(code(RemoteCode::Conflict)) {
@@ -263,6 +264,10 @@ impl Store for ClusterStore {
 
     fn partition_of(&self, place: &Hash) -> u16 {
         self.cluster.layout().partition_of(place).0
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.cluster.key_state().is_encrypted()
     }
 
     fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {

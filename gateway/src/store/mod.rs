@@ -165,6 +165,11 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Whether the cluster is encrypted. Rows are then sealed below this seam, and blocks must be encrypted above it.
+    fn is_encrypted(&self) -> bool {
+        false
+    }
+
     /// Writes rows of one partition in one transaction a node.
     async fn write_rows(
         &self,

@@ -46,6 +46,7 @@ pub(crate) fn bucket(shards: u16) -> Arc<Bucket> {
         aliases: LwwMap::new(),
         monotonic_reads: Lww::default(),
         quotas: Lww::default(),
+        tag: None,
     };
     Arc::new(Bucket { name: "bucket".into(), row })
 }

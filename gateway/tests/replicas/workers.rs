@@ -104,7 +104,7 @@ impl State {
             let rows =
                 self.replicas.iter().filter_map(|replica| replica.row(&version.0, &chunk.to_be_bytes()));
             blocks.extend(rows.flat_map(|row: ManifestRow| row.blocks).map(|block| block.hash));
-            self.copy(&ManifestRow { version, chunk, blocks: Vec::new(), deleted: true });
+            self.copy(&ManifestRow { version, chunk, blocks: Vec::new(), deleted: true, sealed: None });
         }
         blocks.sort_unstable();
         blocks.dedup();

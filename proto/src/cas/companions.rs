@@ -122,7 +122,7 @@ fn restated(
 mod tests {
     use super::*;
     use hayloft_common::id::{BucketId, VersionId};
-    use hayloft_common::schema::{ObjectState, ObjectVersion, Slot};
+    use hayloft_common::schema::{ObjectState, ObjectVersion, Slot, VersionExtension};
 
     fn row(slot: Slot, stamp: Stamp, is_live: bool) -> ObjectRow {
         let version = ObjectVersion {
@@ -132,6 +132,7 @@ mod tests {
             etag: "e".into(),
             checksum: None,
             detail: None,
+            extension: VersionExtension::default(),
         };
         let state = if is_live { ObjectState::Live(Box::new(version)) } else { ObjectState::Tombstone };
         ObjectRow { bucket: BucketId::default(), shard: 0, key: "k".into(), slot, stamp, state }

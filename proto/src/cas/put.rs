@@ -3,10 +3,9 @@
 
 use super::Tried;
 use crate::cluster::Cluster;
-use crate::fanout::{self, Call, FanoutError, MAX_EPOCH_RETRIES, Moves};
+use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use bytes::Bytes;
-use futures::stream::FuturesUnordered;
 use hayloft_common::cas::{Sets, Try};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -74,8 +73,7 @@ pub async fn put(
         let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
         let nodes: Vec<NodeId> = tracker.nodes().collect();
         account.send(&Sets { sets, version: layout.current.version }, &nodes, all);
-        let call = |node: &NodeId| fanout::start(cluster, layout.epoch, *node, &message, &Bytes::new());
-        let mut calls: FuturesUnordered<Call<_>> = nodes.iter().map(call).collect();
+        let mut calls = fanout::start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new());
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
         let mut newest: Option<Stamp> = None;
         let mut answered = 0;

@@ -81,6 +81,10 @@ impl Pool {
         self.inner.secure.local_id()
     }
 
+    pub(crate) fn role(&self) -> crate::hello::Role {
+        self.inner.member.role
+    }
+
     pub fn trust(&self) -> &Arc<Trust> {
         &self.inner.member.trust
     }

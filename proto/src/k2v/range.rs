@@ -7,11 +7,13 @@
 use super::read::{Reader, decode, merge_rows};
 use super::row_hash;
 use super::types::{K2vError, MAX_PAGE_BYTES, RangePage, RangeQuery};
+use crate::cluster::Cluster;
 use crate::message::k2v::{K2vEntry, K2vEntryRow, ReadK2vRange, ReadK2vRangeReply, Want};
 use hayloft_common::codec;
 use hayloft_common::id::NodeId;
 use hayloft_common::k2v::{Item, KeyRange, Marker};
-use hayloft_common::schema::K2vItemRow;
+use hayloft_common::schema::{K2vItemRow, TableId};
+use hayloft_common::sealing::seal_row;
 use std::collections::BTreeMap;
 
 /// Rows asked for at once.
@@ -48,26 +50,34 @@ enum Verdict {
     Row(Box<K2vItemRow>, bool),
 }
 
-fn hash_of(entry: &K2vEntry) -> u64 {
+/// The hash by which storage nodes know an open row. Sealing is deterministic, so it restores their bytes, except during a rotation of
+/// the keys. An item is then delivered once more.
+fn stored_hash(cluster: &Cluster, row: &[u8]) -> u64 {
+    let keys = cluster.keys().ok().flatten();
+    let sealed = keys.and_then(|keys| seal_row(&keys, TableId::K2vItem, row).ok());
+    row_hash(sealed.as_deref().unwrap_or(row))
+}
+
+fn hash_of(cluster: &Cluster, entry: &K2vEntry) -> u64 {
     match &entry.row {
-        K2vEntryRow::Row(bytes) => row_hash(bytes),
+        K2vEntryRow::Row(bytes) => stored_hash(cluster, bytes),
         K2vEntryRow::Hash(hash) => *hash,
     }
 }
 
 /// The hash of a row that was delivered, by the marker's word.
-fn seen_hash(sent: &Sent<'_>) -> Option<u64> {
-    sent.iter().flatten().find(|entry| entry.seen).map(|entry| hash_of(entry))
+fn seen_hash(cluster: &Cluster, sent: &Sent<'_>) -> Option<u64> {
+    sent.iter().flatten().find(|entry| entry.seen).map(|entry| hash_of(cluster, entry))
 }
 
 /// The marker says that one of the replicas delivered what all of them show.
-fn is_seen(sent: &Sent<'_>) -> bool {
-    let Some(seen) = seen_hash(sent) else { return false };
-    sent.iter().all(|entry| entry.is_some_and(|entry| hash_of(entry) == seen))
+fn is_seen(cluster: &Cluster, sent: &Sent<'_>) -> bool {
+    let Some(seen) = seen_hash(cluster, sent) else { return false };
+    sent.iter().all(|entry| entry.is_some_and(|entry| hash_of(cluster, entry) == seen))
 }
 
-fn judge(sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
-    if is_seen(sent) {
+fn judge(cluster: &Cluster, sent: &Sent<'_>, keep_hashes: bool) -> Result<Verdict, K2vError> {
+    if is_seen(cluster, sent) {
         return Ok(Verdict::LeftOut);
     }
     let mut hashes = sent.iter().map(|entry| match entry.map(|entry| &entry.row) {
@@ -136,7 +146,7 @@ impl Reader {
             let key = std::str::from_utf8(key).map_err(|e| K2vError::Damaged(e.to_string()))?.to_owned();
             // In an answer of unseen rows, a row that one replica left out may be there, and older.
             let partial = want == Want::Unseen && sent.iter().any(Option::is_none);
-            match judge(sent, doubtful)? {
+            match judge(&self.cluster, sent, doubtful)? {
                 Verdict::LeftOut => {}
                 Verdict::Row(row, agree) if !partial => {
                     if !agree || doubtful {
@@ -146,7 +156,7 @@ impl Reader {
                 }
                 Verdict::Unclear | Verdict::Row(..) => {
                     unclear.push(key);
-                    delivered.push(seen_hash(sent));
+                    delivered.push(seen_hash(&self.cluster, sent));
                 }
             }
         }
@@ -169,7 +179,7 @@ impl Reader {
                 sort_key: key,
                 item,
             };
-            let seen = delivered == Some(row_hash(&codec::encode(&row)));
+            let seen = delivered.is_some_and(|hash| hash == stored_hash(&self.cluster, &codec::encode(&row)));
             items.insert(row.sort_key, (row.item, false, seen));
         }
         let merged = |(key, (item, agree, seen)): (String, _)| MergedItem { key, item, agree, seen };

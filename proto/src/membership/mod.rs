@@ -524,7 +524,7 @@ impl Membership {
                     self.cluster.teach(id);
                 }
                 if reply.notices.roster != self.cluster.pool().trust().digest()
-                    && let Err(error) = self.sync_roster(id).await
+                    && let Err(error) = self.cluster.sync_roster(id).await
                 {
                     tracing::warn!(peer = %id.short(), %error, "cannot exchange rosters");
                 }

@@ -1,10 +1,8 @@
 //! Spreads and saves the roster. Gossip carries only its digest; rosters are exchanged whole when the digests differ.
 
-use super::{DEADLINE, Membership};
-use crate::body::Body;
-use crate::error::{RemoteCode, RpcError};
+use super::Membership;
+use crate::error::RpcError;
 use crate::message::membership::SyncRoster;
-use crate::trust::TrustError;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
 use serde_bytes::ByteBuf;
@@ -13,22 +11,17 @@ use std::time::Duration;
 
 const SAVE_RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
 
-impl From<TrustError> for RpcError {
-    fn from(error: TrustError) -> Self {
-        let code = if matches!(error, TrustError::File(_)) { RemoteCode::Io } else { RemoteCode::Conflict };
-        Self::remote(code, error.to_string())
-    }
-}
-
 impl Membership {
     pub(super) fn start_roster_sync(self: &Arc<Self>) {
         let (this, trust) = (self.clone(), self.cluster.pool().trust().clone());
         self.cluster.env().spawn("roster changes", async move {
             let on_change = || {
+                this.share_keys();
                 let nodes = this.peers.lock().keys().copied().collect();
                 this.update_pool(nodes);
                 this.gossip_now();
             };
+            this.share_keys();
             this.cluster.pool().trust().watch_roster(on_change).await;
         });
         self.cluster.env().spawn("save the roster", async move {
@@ -46,21 +39,20 @@ impl Membership {
         });
     }
 
-    /// Exchanges rosters with a storage node. On success, that node has saved all that this member knew.
-    pub async fn sync_roster(&self, node: NodeId) -> Result<(), RpcError> {
-        let trust = self.cluster.pool().trust();
-        let request = SyncRoster { roster: trust.roster().map(|roster| roster.encode().into()) };
-        if let (Some(theirs), _) = self.cluster.call(node, &request, Body::empty(), DEADLINE).await? {
-            trust.learn(&theirs)?;
+    fn share_keys(&self) {
+        if let Err(error) = self.cluster.pool().trust().share_keys(&*self.cluster.env().entropy) {
+            tracing::warn!(%error, "cannot share the cluster's keys with a new gateway");
         }
-        Ok(())
     }
 
-    /// [`Membership::sync_roster`] with all storage nodes that are members, at the same time.
+    /// [`crate::cluster::Cluster::sync_roster`] with all storage nodes that are members, at the same time.
     pub async fn sync_roster_everywhere(&self) -> Vec<(NodeId, Result<(), RpcError>)> {
         let trust = self.cluster.pool().trust();
         let nodes = self.others().into_iter().map(|info| info.id).filter(|node| trust.role_of(*node).is_ok());
-        futures::future::join_all(nodes.map(|node| async move { (node, self.sync_roster(node).await) })).await
+        futures::future::join_all(
+            nodes.map(|node| async move { (node, self.cluster.sync_roster(node).await) }),
+        )
+        .await
     }
 
     /// Answers a peer's [`SyncRoster`].

@@ -1,7 +1,7 @@
 //! Blocks. The bytes travel as the call's body: the block's envelope (`common::block`), as stored.
 
-use super::message;
 use super::table::{RowBytes, WriteRows, WriteRowsReply};
+use super::{message, rows};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -96,4 +96,4 @@ message!(ReportBlock => (), 23, Small, epoch: true, from: Layout);
 message!(PassBlock => PassBlockReply, 24, Bulk, epoch: true, from: Gateways);
 message!(GetSlice => (), 25, Bulk, epoch: true, from: Gateways);
 message!(FindBlock => FoundBlock, 27, Small, epoch: true, from: Gateways);
-message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways);
+message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: rows::seal_whole);

@@ -3,8 +3,8 @@
 //! A node refuses both phases unless they carry its layout epoch. An attempt whose phases ran at different epochs would count its quorums
 //! over different replica sets.
 
-use super::message;
 use super::table::{ReadRow, RowBytes};
+use super::{message, rows};
 use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
 use hayloft_common::layout::Partition;
 use hayloft_common::stamp::Stamp;
@@ -70,7 +70,7 @@ pub struct Promises {
     pub next: Option<serde_bytes::ByteBuf>,
 }
 
-message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout);
-message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout);
+message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout, seal: rows::seal_prepare, open: rows::open_prepare);
+message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout, seal: rows::seal_accept);
 message!(ReleasePromises => (), 12, Small, epoch: false, from: Layout);
 message!(ReadPromises => Promises, 13, Small, epoch: true, from: Layout);

@@ -8,7 +8,7 @@
 //! - [`WatchK2v`] says what a gateway waits for at a node, [`PollK2v`] waits. What fired is read again from a quorum: a
 //!   watch only wakes up.
 
-use super::message;
+use super::{message, rows};
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange, LogId, Marker};
 use hayloft_common::layout::Partition;
@@ -229,8 +229,8 @@ pub struct PollK2vReply {
 }
 
 message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true, from: Gateways);
-message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways);
-message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways);
+message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: rows::open_items);
+message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: rows::open_item_range);
 message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true, from: Gateways);
 message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true, from: Gateways);
 message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true, from: Gateways);

@@ -11,10 +11,16 @@ pub mod k2v;
 pub mod membership;
 mod newer;
 pub mod operate;
+mod rows;
 pub mod sync;
 pub mod table;
 
+pub use rows::Opener;
+
 use bytes::Bytes;
+use hayloft_common::codec::CodecError;
+use hayloft_common::crypt::Keys;
+use hayloft_common::sealing::RejectedRow;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +55,19 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     const SENDERS: Senders;
     /// Whether asking twice does no more than asking once, so that it may be retried and hedged.
     const IDEMPOTENT: bool = true;
+    /// Whether the request or its reply holds rows, so that a gateway needs the cluster's keys for it.
+    const HAS_ROWS: bool = false;
     type Reply: Serialize + DeserializeOwned + Send + Sync + 'static;
+
+    /// The request as a gateway of an encrypted cluster sends it. `None` if it is the same.
+    fn sealed(&self, _keys: &Keys) -> Result<Option<Self>, CodecError> {
+        Ok(None)
+    }
+
+    /// Verifies and decrypts the rows of a reply.
+    fn open(&self, _reply: &mut Self::Reply, _opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
+        Ok(())
+    }
 }
 
 /// What stands before a message's body.
@@ -89,16 +107,34 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
     newer::reader(bytes).read().map_err(|e| MessageError { what, reason: e.to_string() })
 }
 
-/// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check, senders)`.
+/// Implements [`Message`]: `message!(Type => Reply, number, class, epoch check, senders)`. A message with rows also names its
+/// functions for `sealed` and `open`.
 macro_rules! message {
-    ($type:ty => $reply:ty, $method:literal, $class:ident, epoch: $epoch:literal, from: $senders:ident) => {
+    ($type:ty => $reply:ty, $method:literal, $class:ident, epoch: $epoch:literal, from: $senders:ident
+        $(, seal: $seal:path)? $(, open: $open:path)?) => {
         impl $crate::message::Message for $type {
             const METHOD: u16 = $method;
             const NAME: &'static str = stringify!($type);
             const CLASS: $crate::message::Class = $crate::message::Class::$class;
             const CHECKS_EPOCH: bool = $epoch;
             const SENDERS: $crate::message::Senders = $crate::message::Senders::$senders;
+            const HAS_ROWS: bool = !concat!("" $(, stringify!($seal))? $(, stringify!($open))?).is_empty();
             type Reply = $reply;
+
+            $(fn sealed(
+                &self,
+                keys: &hayloft_common::crypt::Keys,
+            ) -> Result<Option<Self>, hayloft_common::codec::CodecError> {
+                $seal(self, keys)
+            })?
+
+            $(fn open(
+                &self,
+                reply: &mut Self::Reply,
+                opener: &mut $crate::message::Opener<'_>,
+            ) -> Result<(), hayloft_common::sealing::RejectedRow> {
+                $open(self, reply, opener)
+            })?
         }
     };
 }

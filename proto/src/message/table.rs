@@ -1,6 +1,6 @@
 //! Rows: write, read, list, count.
 
-use super::message;
+use super::{message, rows};
 use hayloft_common::schema::TableId;
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -144,8 +144,8 @@ pub struct ReadCounters {
     pub partition_key: Vec<u8>,
 }
 
-message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout);
-message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout);
-message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout);
-message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways);
+message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout, seal: rows::seal_write);
+message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: rows::open_read);
+message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: rows::open_range);
+message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: rows::open_list);
 message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);

@@ -2,6 +2,7 @@
 
 use super::key::{SigningKey, verify};
 use crate::message;
+use hayloft_common::crypt::{Generation, KeyState};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,25 @@ pub struct Invitation {
     pub registrar: NodeId,
     /// By the registrar's view of the cluster's time.
     pub expires_ms: u64,
+    /// For a gateway, the key state when it was invited. Its registrar therefore cannot make it accept or write plaintext by
+    /// withholding other entries.
+    #[serde(default, skip_serializing_if = "is_unencrypted")]
+    pub keys: KeyState,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_unencrypted(keys: &KeyState) -> bool {
+    !keys.is_encrypted()
+}
+
+/// The start of a key generation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewKey {
+    pub state: KeyState,
+    /// Identifies the generation's secret.
+    pub check: Hash,
+    /// The gateways that had been removed. No gateway shares the key with them, even if it has not heard of their removal.
+    pub excluded: BTreeSet<NodeId>,
 }
 
 /// What an entry says. Variants may only be appended.
@@ -82,6 +102,13 @@ pub enum Statement {
     },
     /// `rpc_secret` is no longer accepted. Signed by the root key.
     RetireSecret,
+    /// Encrypts the cluster, or rotates its keys. Signed by the root key.
+    NewKey(NewKey),
+    /// A generation's secret, encrypted for each of these gateways. Signed by the root key or by a gateway.
+    ShareKey { generation: Generation, shares: Vec<(NodeId, ByteBuf)> },
+    /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
+    /// which cannot know the check of a generation in advance.
+    RetireKeys { check: Hash },
 }
 
 /// A statement and its signatures.

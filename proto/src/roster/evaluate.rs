@@ -4,6 +4,7 @@
 //! admissions to its invitations, the gateways' entries, and the admissions to theirs. So the result depends only on the set of
 //! entries, and nothing that a gateway signs can affect another gateway.
 
+use super::encryption::Encryption;
 use super::entry::{Entry, Grant, Invitation, MachineKeys, Statement};
 use super::types::{InvitationState, Invited, MemberRole, RosterMember};
 use hayloft_common::hash::Hash;
@@ -22,6 +23,7 @@ pub(super) struct Evaluation {
     /// For each member and invitation, the entries that link it to the root key.
     pub(super) basis: BTreeMap<NodeId, Vec<Hash>>,
     pub(super) secret_retired: bool,
+    pub(super) encryption: Encryption,
 }
 
 struct Parsed<'a> {
@@ -62,6 +64,9 @@ impl Evaluation {
                 invited.state = InvitationState::Cancelled;
             }
         }
+        let accepted = all.iter().filter(|parsed| this.entries.contains_key(&parsed.id));
+        this.encryption =
+            Encryption::of(&accepted.filter_map(|parsed| parsed.statement.as_ref()).collect::<Vec<_>>());
         this
     }
 
@@ -87,7 +92,8 @@ impl Evaluation {
             Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
             Some(Statement::RetireSecret) => self.secret_retired = true,
             // A statement of a later release is passed on, so that rosters become equal during an upgrade.
-            None => {}
+            Some(Statement::NewKey(_) | Statement::ShareKey { .. } | Statement::RetireKeys { .. }) | None => {
+            }
             Some(_) => return,
         }
         self.accept(parsed);
@@ -109,7 +115,7 @@ impl Evaluation {
                     }
                 }
             }
-            None => {}
+            Some(Statement::ShareKey { .. } | Statement::RetireKeys { .. }) | None => {}
             Some(_) => return,
         }
         self.accept(parsed);

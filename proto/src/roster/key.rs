@@ -1,5 +1,8 @@
 //! Ed25519 keys that sign roster entries. A public key has the form of a node ID.
 
+use aws_lc_rs::agreement::{PrivateKey, X25519};
+use aws_lc_rs::digest::{SHA512, digest};
+use aws_lc_rs::encoding::AsBigEndian as _;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use hayloft_common::id::NodeId;
 use std::fmt;
@@ -30,6 +33,12 @@ impl SigningKey {
     /// The public key.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The X25519 key with the same secret scalar (RFC 8032, section 5.1.5).
+    pub(super) fn agreement_key(&self) -> Option<PrivateKey> {
+        let seed = self.pair.seed().ok()?.as_be_bytes().ok()?;
+        PrivateKey::from_private_key(&X25519, digest(&SHA512, seed.as_ref()).as_ref().get(..32)?).ok()
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {

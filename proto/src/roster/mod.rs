@@ -3,21 +3,25 @@
 //! A roster is a set of signed entries. Two rosters merge by union, after which entries without authority are dropped, so it
 //! spreads by gossip and needs no consensus. Everything here is pure.
 
+mod encryption;
 mod entry;
 mod evaluate;
 pub(crate) mod key;
+mod share;
 #[cfg(test)]
 mod tests;
 mod text;
 mod types;
 
-pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, Statement};
+pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Statement};
 pub use key::SigningKey;
 pub use text::{RecoveryKey, TextError, Token};
 pub use types::{InvitationState, Invited, MemberRole, RosterMember};
 
 use evaluate::Evaluation;
 use hayloft_common::codec::{self, CodecError, Format};
+use hayloft_common::crypt::{Generation, KeyState, MAX_GENERATION, Ring};
+use hayloft_common::env::Entropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -41,6 +45,8 @@ pub enum RosterError {
     TooLarge,
     #[error("the signer may not make this change: only the recovery key can add or remove a gateway")]
     NotAuthorized,
+    #[error("the keys cannot be rotated more than {MAX_GENERATION} times")]
+    NoGenerationLeft,
 }
 
 /// The stored and transmitted form of a roster, or of a part of one.
@@ -181,6 +187,80 @@ impl Roster {
     /// False while a cluster is being converted from `rpc_secret`.
     pub fn is_secret_retired(&self) -> bool {
         self.state.secret_retired
+    }
+
+    /// The key generations that are in use.
+    pub fn key_state(&self) -> KeyState {
+        self.state.encryption.state
+    }
+
+    /// Starts the next key generation, and shares it with all gateways. Rows from generation `oldest` on stay valid until the
+    /// [`Roster::retirement`]: 1 for a new cluster, and otherwise that of the current state.
+    pub fn with_new_key(
+        &self,
+        key: &RecoveryKey,
+        oldest: Generation,
+        entropy: &dyn Entropy,
+    ) -> Result<Self, RosterError> {
+        if key.root_key().id() != self.authority.root {
+            return Err(RosterError::OtherAuthority);
+        }
+        let newest = self.key_state().newest.saturating_add(1);
+        let ring = key.ring(self.authority.cluster).at(newest).ok_or(RosterError::NoGenerationLeft)?;
+        let excluded = self.removed_gateways().map(|gateway| gateway.id).collect();
+        let new =
+            NewKey { state: KeyState { newest, oldest: oldest.min(newest) }, check: ring.check(), excluded };
+        self.signed(&Statement::NewKey(new), &key.root_key())?.with_key_shared(key, entropy)
+    }
+
+    /// Gives the newest key to the gateways that lack it, as after `Statement::Add`. Changes nothing without encryption.
+    pub fn with_key_shared(&self, key: &RecoveryKey, entropy: &dyn Entropy) -> Result<Self, RosterError> {
+        let ring = key.ring(self.authority.cluster).at(self.key_state().newest);
+        match ring.and_then(|ring| self.sharing(&ring, entropy)) {
+            Some(statement) => self.signed(&statement, &key.root_key()),
+            None => Ok(self.clone()),
+        }
+    }
+
+    /// The statement that gives `ring` to [`Roster::gateways_without_key`], if there are any.
+    pub(crate) fn sharing(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
+        let wrap =
+            |gateway: &RosterMember| Some((gateway.id, share::wrap(ring, gateway.id, entropy)?.into()));
+        let shares: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
+        (!shares.is_empty()).then_some(Statement::ShareKey { generation: ring.generation(), shares })
+    }
+
+    /// The gateways of an encrypted cluster that wait for the newest key.
+    pub fn gateways_without_key(&self) -> impl Iterator<Item = &RosterMember> {
+        let encryption = &self.state.encryption;
+        self.members().filter(|member| {
+            member.role == MemberRole::Gateway
+                && encryption.state.is_encrypted()
+                && !encryption.shares.contains_key(&member.id)
+                && !encryption.excluded.iter().any(|excluded| excluded.contains(&member.id))
+        })
+    }
+
+    /// The removed gateways that may hold the newest key. A rotation ends that.
+    pub fn removed_gateways_with_key(&self) -> impl Iterator<Item = &RosterMember> {
+        let statements = &self.state.encryption.excluded;
+        self.removed_gateways()
+            .filter(|gateway| statements.iter().any(|excluded| !excluded.contains(&gateway.id)))
+    }
+
+    fn removed_gateways(&self) -> impl Iterator<Item = &RosterMember> {
+        self.removed_members().filter(|member| member.role == MemberRole::Gateway)
+    }
+
+    /// The keys that were shared with a gateway.
+    pub fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
+        self.state.encryption.ring_for(gateway)
+    }
+
+    /// The statement that ends an unfinished conversion or rotation. Rows that were not sealed again become unreadable.
+    pub fn retirement(&self) -> Option<Statement> {
+        let check = self.state.encryption.check.filter(|_| self.key_state().is_changing())?;
+        Some(Statement::RetireKeys { check })
     }
 
     /// The encoded part of this roster that proves a member or an invitation to anybody who knows the root key.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::limits::MAX_GREETING;
+use hayloft_common::crypt::KeyState;
 use proptest::prelude::*;
 
 const ROOT: u8 = 0;
@@ -29,7 +30,13 @@ fn founded() -> Roster {
 
 fn invite(invitation: u8, gateway: bool, registrar: u8) -> Statement {
     let (key, registrar) = (id(invitation), id(registrar));
-    Statement::Invite(Invitation { key, grant: grant(gateway), registrar, expires_ms: u64::MAX })
+    Statement::Invite(Invitation {
+        key,
+        grant: grant(gateway),
+        registrar,
+        expires_ms: u64::MAX,
+        keys: KeyState::default(),
+    })
 }
 
 fn entry(statement: &Statement, signers: &[u8]) -> Entry {

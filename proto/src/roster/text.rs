@@ -5,6 +5,7 @@
 
 use super::entry::Authority;
 use super::key::SigningKey;
+use hayloft_common::crypt::Ring;
 use hayloft_common::id::{ClusterId, NodeId};
 use std::fmt;
 use std::str::FromStr;
@@ -64,7 +65,7 @@ fn decode(digits: &str) -> Option<Vec<u8>> {
     (encode(&bytes) == digits).then_some(bytes)
 }
 
-/// The secret from which a cluster's root key is derived. No machine stores it.
+/// The secret from which a cluster's root key and encryption keys are derived. No machine stores it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RecoveryKey([u8; 20]);
 
@@ -75,6 +76,14 @@ impl RecoveryKey {
 
     pub fn root_key(&self) -> SigningKey {
         SigningKey::from_seed(&blake3::derive_key("hayloft root key", &self.0))
+    }
+
+    /// The encryption keys of all generations of a cluster.
+    pub(super) fn ring(&self, cluster: ClusterId) -> Ring {
+        Ring::from_seed(blake3::derive_key(
+            "hayloft encryption keys",
+            &[&self.0[..], cluster.as_bytes()].concat(),
+        ))
     }
 
     /// The authority of a cluster that was created with this key. A converted cluster keeps its own ID instead.

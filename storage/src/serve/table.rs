@@ -9,6 +9,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::Row as _;
+use hayloft_common::sealing::Sealable as _;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::table::{
@@ -36,13 +37,20 @@ impl Service {
         judges.then(|| self.node.env.wall_millis().saturating_add_signed(ahead))
     }
 
-    /// Checks that every row belongs to a partition that this node serves.
+    /// Checks that every row belongs to a partition that this node serves, and is sealed under the newest key generation.
+    ///
+    /// Once all nodes know a generation, no row of an earlier one can be added or restamped, so a rotation that has sealed all existing
+    /// rows again is complete (`common/docs/encryption.md`, "Conversion and rotation").
     pub(super) fn check_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
+        let newest = self.node.control.cluster.key_state().newest;
         for row in rows {
-            let key =
-                with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| row.partition_key()));
-            let key = key.map_err(|e| RpcError::bad_request(e.to_string()))?;
+            let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
+            let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;
             self.node.control.check_place(&Hash::of(&key))?;
+            if let Some(generation) = generation.filter(|generation| *generation != newest) {
+                let reason = format!("the node uses key generation {newest}, and the request {generation}");
+                return Err(RpcError::StaleKeys { reason });
+            }
         }
         Ok(())
     }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
     use hayloft_common::id::{BucketId, VersionId};
     use hayloft_common::schema::{
-        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, Retention, RetentionMode,
+        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, Retention, RetentionMode, VersionExtension,
     };
     use hayloft_common::stamp::Stamp;
 
@@ -65,7 +65,13 @@ mod tests {
             let mut metadata = ObjectMetadata::default();
             metadata.set_lock(lock);
             let data = ObjectData::Inline(Vec::new());
-            let detail = Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data }));
+            let detail = Some(Box::new(ObjectDetail {
+                metadata,
+                checksum: None,
+                parts: Vec::new(),
+                data,
+                sealed: None,
+            }));
             let (etag, modified_ms) = ("e".to_owned(), 0);
             ObjectState::Live(Box::new(ObjectVersion {
                 id,
@@ -74,6 +80,7 @@ mod tests {
                 etag,
                 checksum: None,
                 detail,
+                extension: VersionExtension::default(),
             }))
         });
         ObjectRow { bucket: BucketId([1; 16]), shard: 0, key: "k".into(), slot, stamp: Stamp::ZERO, state }

@@ -163,7 +163,7 @@ impl React for ObjectRow {
         let Some(gone) = gone else { return Vec::new() };
         let Some(detail) = &gone.detail else { return Vec::new() };
         let (blocks, manifest_chunks) = match &detail.data {
-            ObjectData::Inline(_) => return Vec::new(),
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Vec::new(),
             ObjectData::Blocks(blocks) => (distinct(blocks.iter().map(|b| b.hash)), 0),
             ObjectData::Manifest { chunk_offsets, .. } => (Vec::new(), chunk_offsets.len() as u32),
         };

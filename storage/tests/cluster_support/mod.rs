@@ -11,7 +11,7 @@ use hayloft_common::layout::{ActiveLayout, Ballot, Parameters, Role, ZoneRedunda
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
-    ObjectVersion, Row, Slot, TableId,
+    ObjectVersion, Row, Slot, TableId, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cluster::Cluster;
@@ -238,7 +238,7 @@ impl TestCluster {
             let place = Hash::of(block.as_bytes());
             let envelope = block::seal(&Bytes::copy_from_slice(plain), None);
             fanout::write(self.client(), place, put, envelope, |()| Verdict::Accept).await.unwrap();
-            entries.push(BlockEntry { hash: block, len: plain.len() as u32 });
+            entries.push(BlockEntry { hash: block, len: plain.len() as u32, key: None });
         }
         entries
     }
@@ -278,7 +278,13 @@ pub(crate) fn object(key: &str, micros: u64, id: VersionId, blocks: Vec<BlockEnt
 }
 
 pub(crate) fn object_of(key: &str, micros: u64, id: VersionId, size: u64, data: ObjectData) -> ObjectRow {
-    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: vec![],
+        data,
+        sealed: None,
+    };
     let state = ObjectState::Live(Box::new(ObjectVersion {
         id,
         modified_ms: 0,
@@ -286,6 +292,7 @@ pub(crate) fn object_of(key: &str, micros: u64, id: VersionId, size: u64, data: 
         etag: "0123456789abcdef0123456789abcdef".into(),
         checksum: None,
         detail: Some(Box::new(detail)),
+        extension: VersionExtension::default(),
     }));
     ObjectRow { state, ..deleted(key, micros) }
 }

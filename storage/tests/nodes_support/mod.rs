@@ -11,7 +11,7 @@ use hayloft_common::layout::{ActiveLayout, Parameters, Partition, Phase, Role, Z
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion,
-    Row, Slot, TableId,
+    Row, Slot, TableId, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::agree::Agreement;
@@ -320,7 +320,13 @@ fn version(n: u32) -> VersionId {
 
 fn object(n: u32) -> ObjectRow {
     let data = ObjectData::Inline(n.to_le_bytes().to_vec());
-    let detail = ObjectDetail { metadata: ObjectMetadata::default(), checksum: None, parts: vec![], data };
+    let detail = ObjectDetail {
+        metadata: ObjectMetadata::default(),
+        checksum: None,
+        parts: vec![],
+        data,
+        sealed: None,
+    };
     ObjectRow {
         bucket: bucket(n),
         shard: 0,
@@ -334,6 +340,7 @@ fn object(n: u32) -> ObjectRow {
             etag: "e".into(),
             checksum: None,
             detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
         })),
     }
 }

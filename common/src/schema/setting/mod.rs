@@ -40,6 +40,7 @@ use super::{Row, RowError, TableId, control_partition_key, rule};
 use crate::capability::Requirement;
 use crate::codec::Format;
 use crate::crdt::{Crdt, LwwMap};
+use crate::crypt::Sealed;
 use crate::id::BucketId;
 use crate::limits::{MAX_ROW_SIZE, MAX_SETTING};
 use crate::stamp::Stamp;
@@ -168,7 +169,11 @@ impl Row for SettingsRow {
         let documents = || self.documents.values();
         rule(Self::TABLE, documents().all(|d| d.stamp.is_valid()), "stamp too far in the future")?;
         let len = |value: &Option<ByteBuf>| value.as_ref().map_or(0, |json| json.len());
-        rule(Self::TABLE, documents().all(|d| len(&d.value) <= MAX_SETTING), "length of a setting")
+        rule(
+            Self::TABLE,
+            documents().all(|d| len(&d.value) <= MAX_SETTING + d.tag.map_or(0, |_| Sealed::OVERHEAD)),
+            "length of a setting",
+        )
     }
 }
 

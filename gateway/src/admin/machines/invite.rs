@@ -6,6 +6,7 @@ use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
 use crate::http::date;
 use hayloft_common::config::size::format_duration;
+use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, RegistrarInfo};
 use hayloft_proto::roster::{
@@ -141,7 +142,13 @@ impl Admin {
         if !created.replaces.is_empty() {
             self.trust().sign(&roster.removal(created.replaces.clone()))?;
         }
-        self.trust().sign(&Statement::Invite(Invitation { key, grant, registrar, expires_ms }))?;
+        self.trust().sign(&Statement::Invite(Invitation {
+            key,
+            grant,
+            registrar,
+            expires_ms,
+            keys: KeyState::default(),
+        }))?;
         let unconfirmed = self.deliver_roster().await.unconfirmed;
         let failure = |id: NodeId| unconfirmed.iter().find(|node| node.id == id);
         if let Some(node) = failure(registrar) {

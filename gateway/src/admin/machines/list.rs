@@ -127,6 +127,7 @@ pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::crypt::KeyState;
     use hayloft_proto::roster::{Grant, Invitation, MachineKeys, RecoveryKey, Statement};
 
     fn id(byte: u8) -> NodeId {
@@ -184,6 +185,7 @@ mod tests {
                 grant: grant(name),
                 registrar: id(9),
                 expires_ms: 1,
+                keys: KeyState::default(),
             })
         };
         let mut statements = vec![add("lyon", Some(1), None), remove(&[1]), invite("nice", 4), remove(&[4])];

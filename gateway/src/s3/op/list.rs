@@ -279,7 +279,7 @@ fn write_upload(xml: &mut XmlWriter, page: &Page, entry: &UploadEntry, request: 
 mod tests {
     use super::*;
     use hayloft_common::id::VersionId;
-    use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind, ObjectVersion};
+    use hayloft_common::schema::{ChecksumAlgorithm, ChecksumKind, ObjectVersion, VersionExtension};
 
     fn entry(key: &str) -> Listed<ObjectEntry> {
         let version = ObjectVersion {
@@ -289,6 +289,7 @@ mod tests {
             etag: "e".into(),
             checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
             detail: None,
+            extension: VersionExtension::default(),
         };
         Listed::Entry(ObjectEntry { key: key.into(), version })
     }

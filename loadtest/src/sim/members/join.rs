@@ -12,6 +12,7 @@ use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::secure::PlainSecure;
 use crate::sim::world::{Moment, Promise, Standing, World, address};
+use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Env;
 use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Joined};
 use hayloft_proto::roster::{Invitation, InvitationState, Statement, Token};
@@ -217,8 +218,13 @@ impl Join {
                     None => {}
                 }
             });
-            let invitation =
-                Invitation { key, grant: grant.clone(), registrar: world.id(registrar), expires_ms };
+            let invitation = Invitation {
+                key,
+                grant: grant.clone(),
+                registrar: world.id(registrar),
+                expires_ms,
+                keys: KeyState::default(),
+            };
             world.log.event(FAULT, format!("{} invites {}", world.name(gateway), grant.name));
             sign(world, gateway, signer, |_| Statement::Invite(invitation));
             self.reach(Step::Signed, applicant);

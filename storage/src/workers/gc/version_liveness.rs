@@ -434,7 +434,9 @@ impl Began {
 mod tests {
     use super::*;
     use hayloft_common::id::BucketId;
-    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion};
+    use hayloft_common::schema::{
+        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion, VersionExtension,
+    };
     use hayloft_common::stamp::Stamp;
 
     #[expect(clippy::unnecessary_wraps, reason = "as a node answers")]
@@ -444,6 +446,7 @@ mod tests {
             checksum: None,
             parts: vec![],
             data: ObjectData::Inline(vec![]),
+            sealed: None,
         };
         let live = |id| {
             ObjectState::Live(Box::new(ObjectVersion {
@@ -453,6 +456,7 @@ mod tests {
                 etag: String::new(),
                 checksum: None,
                 detail: Some(Box::new(detail)),
+                extension: VersionExtension::default(),
             }))
         };
         let (stamp, state) = (Stamp { micros, writer: 1 }, version.map_or(ObjectState::Tombstone, live));

@@ -99,7 +99,7 @@ fn claim_of<R: Row>(row: &R) -> Option<Claim> {
         let owner =
             BlockOwner::Object { bucket: object.bucket, shard: object.shard, key: object.key.clone() };
         let (blocks, manifests) = match &version.detail.as_ref()?.data {
-            ObjectData::Inline(_) => return None,
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return None,
             ObjectData::Blocks(blocks) => (blocks.iter().map(|b| b.hash).collect(), 0),
             ObjectData::Manifest { chunk_offsets, .. } => (Vec::new(), chunk_offsets.len() as u32),
         };

@@ -1,0 +1,180 @@
+//! Encrypts blocks, each under a random key of its own.
+//!
+//! A block is compressed, then encrypted in segments by the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO
+//! 2015): the nonce is the segment's number and a mark on the last one. The result is stored as a raw block that is named by the hash
+//! of the ciphertext, so storage nodes scrub, repair and slice it without a key. An encrypted segment is one leaf of a slice.
+
+use super::sealed::{MAC_LEN, NONCE_LEN};
+use crate::hash::Hash;
+use crate::limits::MAX_BLOCK_SIZE;
+use crate::{block, slice};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::ops::Range;
+
+const STORED_SEGMENT: usize = slice::LEAF;
+const SEGMENT: usize = STORED_SEGMENT - MAC_LEN;
+
+/// The largest block whose encrypted form a storage node accepts.
+pub const MAX_PLAIN_BLOCK: usize = MAX_BLOCK_SIZE / STORED_SEGMENT * SEGMENT;
+
+const CHACHA: u8 = 1;
+const COMPRESSED: u8 = 2;
+const MASKED: u8 = 4;
+
+/// The size of `len` bytes when they are encrypted.
+pub fn encrypted_len(len: usize) -> usize {
+    len + len.div_ceil(SEGMENT).max(1) * MAC_LEN
+}
+
+/// Every gateway reads both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BlockCipher {
+    Aes256Gcm,
+    ChaCha20Poly1305,
+}
+
+impl BlockCipher {
+    /// Without instructions for AES, as on a Raspberry Pi 4, ChaCha20 is several times faster.
+    pub fn fastest() -> Self {
+        #[cfg(target_arch = "x86_64")]
+        let has_aes = std::arch::is_x86_feature_detected!("aes");
+        #[cfg(target_arch = "aarch64")]
+        let has_aes = std::arch::is_aarch64_feature_detected!("aes");
+        #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+        let has_aes = false;
+        if has_aes { Self::Aes256Gcm } else { Self::ChaCha20Poly1305 }
+    }
+}
+
+/// The bytes are not those that were encrypted with this key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the block is corrupt: it cannot be decrypted")]
+pub struct Undecryptable;
+
+/// What is needed to read an encrypted block. It is kept in the block lists of the versions that use the block.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlockKey {
+    #[serde(with = "serde_bytes")]
+    secret: [u8; 32],
+    stored_len: u32,
+    flags: u8,
+}
+
+/// A block as it is sent to the storage nodes.
+pub struct EncryptedBlock {
+    /// The hash of the ciphertext.
+    pub hash: Hash,
+    pub key: BlockKey,
+    /// A raw envelope.
+    pub envelope: Bytes,
+}
+
+impl EncryptedBlock {
+    /// Compresses `plain` if that pays, and encrypts it. `secret` must be random and never be used again.
+    #[expect(clippy::expect_used, clippy::missing_panics_doc, reason = "the cipher fails only beyond 64 GiB")]
+    pub fn new(secret: [u8; 32], cipher: BlockCipher, plain: &[u8], level: Option<i32>) -> Self {
+        let compressed = level.and_then(|level| block::compressed(plain, level));
+        let payload = compressed.as_deref().unwrap_or(plain);
+        let flags = if cipher == BlockCipher::ChaCha20Poly1305 { CHACHA } else { 0 }
+            | if compressed.is_some() { COMPRESSED } else { 0 };
+        let key = BlockKey { secret, stored_len: encrypted_len(payload.len()) as u32, flags };
+        #[cfg(feature = "testing")]
+        super::ledger::record(&secret, &[], &[payload]);
+        let aead = key.aead();
+        let mut envelope = Vec::with_capacity(block::OVERHEAD + key.stored_len());
+        envelope.push(block::RAW);
+        for number in 0..key.segments() {
+            let start = envelope.len();
+            envelope.extend_from_slice(&payload[number * SEGMENT..payload.len().min((number + 1) * SEGMENT)]);
+            let mac =
+                aead.seal_in_place_separate_tag(key.nonce(number), Aad::empty(), &mut envelope[start..]);
+            envelope.extend_from_slice(mac.expect("a segment of bounded size").as_ref());
+        }
+        Self { hash: Hash::of(&envelope[block::OVERHEAD..]), key, envelope: envelope.into() }
+    }
+}
+
+impl BlockKey {
+    /// The bytes of ciphertext.
+    pub fn stored_len(&self) -> usize {
+        self.stored_len as usize
+    }
+
+    /// Whether the key is useless without a [`super::CustomerKey`].
+    pub fn is_masked(&self) -> bool {
+        self.flags & MASKED != 0
+    }
+
+    /// The `len` plain bytes of the block. Decryption authenticates `stored`, so its hash need not be verified.
+    pub fn decrypt(&self, stored: &[u8], len: usize) -> Result<Bytes, Undecryptable> {
+        if stored.len() != self.stored_len() {
+            return Err(Undecryptable);
+        }
+        let mut plain = Bytes::from(self.decrypt_segments(0, stored)?);
+        if self.flags & COMPRESSED != 0 {
+            plain = block::plain(&plain, len).map_err(|_| Undecryptable)?;
+        }
+        if plain.len() == len { Ok(plain) } else { Err(Undecryptable) }
+    }
+
+    /// The part of the ciphertext that holds a range of the plain bytes. `None` for a compressed block, which is read whole.
+    pub fn stored_range(&self, range: &Range<usize>) -> Option<Range<usize>> {
+        let end = (range.end.div_ceil(SEGMENT) * STORED_SEGMENT).min(self.stored_len());
+        (self.flags & COMPRESSED == 0).then_some(range.start / SEGMENT * STORED_SEGMENT..end)
+    }
+
+    /// A range of the plain bytes, from its [`BlockKey::stored_range`].
+    pub fn decrypt_range(&self, stored: &[u8], range: &Range<usize>) -> Result<Bytes, Undecryptable> {
+        let plain = Bytes::from(self.decrypt_segments(range.start / SEGMENT, stored)?);
+        let wanted = range.start % SEGMENT..range.start % SEGMENT + range.len();
+        if wanted.end <= plain.len() { Ok(plain.slice(wanted)) } else { Err(Undecryptable) }
+    }
+
+    fn decrypt_segments(&self, first: usize, stored: &[u8]) -> Result<Vec<u8>, Undecryptable> {
+        let aead = self.aead();
+        let mut plain = Vec::with_capacity(stored.len());
+        for (number, segment) in (first..).zip(stored.chunks(STORED_SEGMENT)) {
+            let start = plain.len();
+            plain.extend_from_slice(segment);
+            aead.open_in_place(self.nonce(number), Aad::empty(), &mut plain[start..])
+                .map_err(|_| Undecryptable)?;
+            plain.truncate(plain.len() - MAC_LEN);
+        }
+        Ok(plain)
+    }
+
+    /// Masks the key with `pad`, or removes that mask.
+    pub(super) fn toggle_mask(self, pad: &[u8; 32]) -> Self {
+        Self {
+            secret: std::array::from_fn(|at| self.secret[at] ^ pad[at]),
+            flags: self.flags ^ MASKED,
+            ..self
+        }
+    }
+
+    fn segments(&self) -> usize {
+        self.stored_len().div_ceil(STORED_SEGMENT)
+    }
+
+    fn nonce(&self, number: usize) -> Nonce {
+        let mut nonce = [0; NONCE_LEN];
+        nonce[3..11].copy_from_slice(&(number as u64).to_be_bytes());
+        nonce[11] = u8::from(number + 1 == self.segments());
+        Nonce::assume_unique_for_key(nonce)
+    }
+
+    #[expect(clippy::expect_used, reason = "any 32 bytes are a key of both ciphers")]
+    fn aead(&self) -> LessSafeKey {
+        let algorithm = if self.flags & CHACHA == 0 { &AES_256_GCM } else { &CHACHA20_POLY1305 };
+        LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).expect("a key of 32 bytes"))
+    }
+}
+
+impl fmt::Debug for BlockKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(block key)")
+    }
+}

@@ -1,0 +1,69 @@
+//! Keys that clients send with their requests (S3's SSE-C). They are never stored.
+//!
+//! A customer key encrypts only the keys of blocks, so it works without the cluster's keys, and changing it rewrites no block. BLAKE3's
+//! keyed hash is the stream cipher, with the block's hash as its nonce: each hash belongs to exactly one block key.
+
+use super::block::BlockKey;
+use crate::hash::Hash;
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use std::fmt;
+
+/// A client's 256-bit key.
+#[derive(Clone)]
+pub struct CustomerKey([u8; 32]);
+
+/// Stored with an object, to recognize its customer key. The salt hides which objects share a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyCheck {
+    pub salt: [u8; 16],
+    pub mac: [u8; 16],
+}
+
+impl CustomerKey {
+    pub fn new(key: [u8; 32]) -> Self {
+        Self(key)
+    }
+
+    /// `salt` must be random.
+    pub fn check(&self, salt: [u8; 16]) -> KeyCheck {
+        KeyCheck { salt, mac: self.short_hash("hayloft customer key check", &salt) }
+    }
+
+    pub fn matches(&self, check: &KeyCheck) -> bool {
+        verify_slices_are_equal(&self.check(check.salt).mac, &check.mac).is_ok()
+    }
+
+    /// What stands in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content.
+    pub fn conceal_md5(&self, check: &KeyCheck, md5: &[u8; 16]) -> [u8; 16] {
+        self.short_hash("hayloft customer etag", &[check.salt, *md5].concat())
+    }
+
+    /// Makes the key of `block` depend on this key. A masked key is returned unchanged.
+    pub fn mask(&self, block: &Hash, key: BlockKey) -> BlockKey {
+        if key.is_masked() { key } else { key.toggle_mask(&self.pad(block)) }
+    }
+
+    /// Reverses [`CustomerKey::mask`]. A key without a mask is returned unchanged.
+    pub fn unmask(&self, block: &Hash, key: BlockKey) -> BlockKey {
+        if key.is_masked() { key.toggle_mask(&self.pad(block)) } else { key }
+    }
+
+    fn pad(&self, block: &Hash) -> [u8; 32] {
+        self.hash("hayloft customer block key", block.as_bytes())
+    }
+
+    fn hash(&self, purpose: &str, input: &[u8]) -> [u8; 32] {
+        blake3::keyed_hash(&blake3::derive_key(purpose, &self.0), input).into()
+    }
+
+    fn short_hash(&self, purpose: &str, input: &[u8]) -> [u8; 16] {
+        let hash = self.hash(purpose, input);
+        std::array::from_fn(|at| hash[at])
+    }
+}
+
+impl fmt::Debug for CustomerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(customer key)")
+    }
+}

@@ -1,0 +1,43 @@
+//! For the simulator: records every encryption of this thread, to show that no key and nonce encrypt two different texts.
+//!
+//! The nonces of a block's segments are a counter, so a block is one entry, under its key alone.
+
+use crate::hash::Hash;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+/// What was recorded since [`start`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    pub encryptions: u64,
+    /// Encryptions whose key and nonce had encrypted another text.
+    pub reused: u64,
+}
+
+#[derive(Default)]
+struct Ledger {
+    texts: BTreeMap<Hash, Hash>,
+    summary: Summary,
+}
+
+thread_local!(static LEDGER: RefCell<Option<Ledger>> = const { RefCell::new(None) });
+
+/// Starts an empty ledger for this thread.
+pub fn start() {
+    LEDGER.set(Some(Ledger::default()));
+}
+
+/// Stops recording.
+pub fn finish() -> Summary {
+    LEDGER.take().map(|ledger| ledger.summary).unwrap_or_default()
+}
+
+pub(super) fn record(key: &[u8], nonce: &[u8], text: &[&[u8]]) {
+    LEDGER.with_borrow_mut(|ledger| {
+        let Some(ledger) = ledger else { return };
+        let text = Hash::of(&text.concat());
+        let first = *ledger.texts.entry(Hash::of(&[key, nonce].concat())).or_insert(text);
+        ledger.summary.encryptions += 1;
+        ledger.summary.reused += u64::from(first != text);
+    });
+}

@@ -1,0 +1,82 @@
+//! The cluster's secret keys, of all generations.
+//!
+//! Each generation's secret is a hash of the next one's (key regression: Fu, Kamara and Kohno, NDSS 2006). A gateway therefore needs
+//! only the newest secret to read everything, and cannot compute a later one. The chain starts from the recovery key, which so opens
+//! all past and future generations.
+
+use super::sealed::{Generation, PLAINTEXT};
+use crate::hash::Hash;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The length of the chain: a rotation every day for eleven years.
+pub const MAX_GENERATION: Generation = 4096;
+
+/// The key generations that are in use. A later state compares greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyState {
+    /// Everything is written under this generation.
+    pub newest: Generation,
+    /// Rows of earlier generations are rejected. It is below `newest` until all rows have been sealed again.
+    pub oldest: Generation,
+}
+
+impl KeyState {
+    pub fn is_encrypted(self) -> bool {
+        self.newest != PLAINTEXT
+    }
+
+    /// Whether a conversion or a rotation is unfinished.
+    pub fn is_changing(self) -> bool {
+        self.oldest < self.newest
+    }
+}
+
+/// The secret of one generation, and with it those of all earlier ones.
+#[derive(Clone)]
+pub struct Ring {
+    generation: Generation,
+    secret: [u8; 32],
+}
+
+impl Ring {
+    /// The last generation that can ever exist.
+    pub fn from_seed(seed: [u8; 32]) -> Self {
+        Self { generation: MAX_GENERATION, secret: seed }
+    }
+
+    /// A ring that was handed over as [`Ring::secret`]. The receiver compares [`Ring::check`].
+    pub fn new(generation: Generation, secret: [u8; 32]) -> Self {
+        Self { generation, secret }
+    }
+
+    /// The ring of this or an earlier generation.
+    pub fn at(&self, generation: Generation) -> Option<Self> {
+        let earlier = |secret: [u8; 32], _| blake3::derive_key("hayloft previous key generation", &secret);
+        let secret = || (generation..self.generation).fold(self.secret, earlier);
+        (1..=self.generation).contains(&generation).then(|| Self { generation, secret: secret() })
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub fn secret(&self) -> &[u8; 32] {
+        &self.secret
+    }
+
+    /// A public value that identifies the secret.
+    pub fn check(&self) -> Hash {
+        Hash(self.derive("hayloft key check"))
+    }
+
+    pub(super) fn derive(&self, purpose: &str) -> [u8; 32] {
+        blake3::derive_key(purpose, &self.secret)
+    }
+}
+
+impl fmt::Debug for Ring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "(keys of generation {})", self.generation)
+    }
+}

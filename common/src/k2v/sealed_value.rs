@@ -1,0 +1,26 @@
+//! The stored form of an encrypted K2V value: a marker, then the sealed value. Values are opaque bytes in their rows, so there is no
+//! field that could say which are encrypted.
+
+use crate::crypt::{Generation, PLAINTEXT, Sealed};
+use bytes::Bytes;
+
+/// Random, so that no value of an unencrypted cluster begins with it by chance.
+const MARKER: [u8; 16] = *b"\xf7\x1c\x8b\x02\xd9\x64\xae\x35\x90\x4f\xe3\x7a\x16\xc8\xb1\x5d";
+
+pub fn wrap(sealed: &Sealed) -> Bytes {
+    [&MARKER[..], &sealed.0].concat().into()
+}
+
+/// The bytes of the [`Sealed`] value, or `None` for plaintext.
+pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
+    stored.strip_prefix(&MARKER).filter(|sealed| sealed.len() >= Sealed::OVERHEAD)
+}
+
+pub fn generation(stored: &[u8]) -> Generation {
+    unwrap(stored).map_or(PLAINTEXT, Sealed::generation_in)
+}
+
+/// The size that the client knows, to which limits, counters and quotas refer.
+pub fn plain_len(stored: &[u8]) -> usize {
+    unwrap(stored).map_or(stored.len(), |sealed| sealed.len() - Sealed::OVERHEAD)
+}

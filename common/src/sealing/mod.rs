@@ -1,0 +1,159 @@
+//! Seals rows before they leave a gateway, and opens those that come back (`common/docs/encryption.md`).
+//!
+//! A sealed row is still a row of its table. It keeps readable what storage nodes need to place, merge, count and garbage collect it,
+//! and carries the rest encrypted. Opening verifies it and restores the row that was sealed, so the gateway's other code never sees
+//! the difference.
+
+mod control;
+mod data;
+#[cfg(test)]
+mod tests;
+
+use crate::codec::{self, CodecError};
+use crate::crypt::{Generation, Keys, Rejection};
+use crate::planted::PlantedBug;
+use crate::schema::{
+    AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow, ObjectRow,
+    PartRow, Row, SettingsRow, TableId, UploadRow,
+};
+use serde::Serialize;
+
+/// A row type and its protection.
+pub trait Sealable: Row {
+    /// The oldest key generation in the row. `None` if it holds nothing that is ever sealed, as the tombstone of an object.
+    fn generation(&self) -> Option<Generation>;
+
+    /// Turns an open row into its stored form.
+    fn seal(&mut self, keys: &Keys);
+
+    /// Verifies a stored row and reverses [`Sealable::seal`]. After an error the row must not be used.
+    fn open(&mut self, keys: &Keys) -> Result<(), Rejection>;
+
+    /// Whether the row was sent without the part that listings leave out.
+    fn lacks_detail(&self) -> bool {
+        false
+    }
+}
+
+/// Evaluates `$body` with `$row` as the row type of a table.
+macro_rules! with_row {
+    ($table:expr, $row:ident => $body:expr) => {
+        with_row!(@match $table, $row, $body, Key KeyRow, Bucket BucketRow, Alias AliasRow, AdminToken AdminTokenRow,
+            Object ObjectRow, Upload UploadRow, Part PartRow, Manifest ManifestRow, BlockRef BlockRefRow, K2vItem K2vItemRow,
+            Floor FloorRow, Settings SettingsRow)
+    };
+    (@match $table:expr, $row:ident, $body:expr, $($id:ident $type:ident),*) => {
+        match $table {
+            $(TableId::$id => {
+                type $row = $type;
+                $body
+            })*
+        }
+    };
+}
+
+/// What a sealed value or a tag is bound to. `field` tells apart the values of one row.
+fn context<R: Row>(field: &str, identity: &impl Serialize) -> Vec<u8> {
+    codec::msgpack(&[R::TABLE.into()], &(field, identity))
+}
+
+/// The rows that a request asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct Requested<'a> {
+    pub table: TableId,
+    /// `None` for any.
+    pub partition_key: Option<&'a [u8]>,
+    /// The first sort key.
+    pub from: &'a [u8],
+    pub to: End<'a>,
+    pub with_detail: bool,
+}
+
+/// The end of a range of sort keys.
+#[derive(Clone, Copy, Debug)]
+pub enum End<'a> {
+    /// The range is its first key alone.
+    First,
+    Before(&'a [u8]),
+    Unbounded,
+}
+
+impl<'a> Requested<'a> {
+    /// One row, with its detail.
+    pub fn row(table: TableId, partition_key: &'a [u8], sort_key: &'a [u8]) -> Self {
+        Self { table, partition_key: Some(partition_key), from: sort_key, to: End::First, with_detail: true }
+    }
+
+    /// Any rows of a table, with their details.
+    pub fn table(table: TableId) -> Self {
+        Self { table, partition_key: None, from: &[], to: End::Unbounded, with_detail: true }
+    }
+
+    fn includes(&self, row: &impl Row) -> bool {
+        let sort_key = row.sort_key();
+        let is_in_range = match self.to {
+            End::First => sort_key == self.from,
+            End::Before(end) => (self.from..end).contains(&&sort_key[..]),
+            End::Unbounded => &sort_key[..] >= self.from,
+        };
+        is_in_range && self.partition_key.is_none_or(|key| key == row.partition_key())
+    }
+}
+
+/// A row that a gateway does not use.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the {} row {name:?} was rejected because {reason}", table.name())]
+pub struct RejectedRow {
+    pub table: TableId,
+    /// Its sort key, or the requested one, made readable.
+    pub name: String,
+    pub reason: Rejection,
+}
+
+impl RejectedRow {
+    fn new(table: TableId, sort_key: &[u8], reason: Rejection) -> Self {
+        let name = match table {
+            TableId::Object | TableId::Upload | TableId::Part => {
+                let key = crate::schema::sort_key::split(sort_key).map(|(key, _)| key).unwrap_or_default();
+                String::from_utf8_lossy(&key).into_owned()
+            }
+            TableId::Key | TableId::Alias | TableId::AdminToken | TableId::K2vItem => {
+                String::from_utf8_lossy(sort_key).into_owned()
+            }
+            _ => hex::encode(sort_key),
+        };
+        Self { table, name, reason }
+    }
+}
+
+/// The stored form of an encoded open row.
+pub fn seal_row(keys: &Keys, table: TableId, row: &[u8]) -> Result<Vec<u8>, CodecError> {
+    with_row!(table, R => {
+        let mut row: R = codec::decode(row)?;
+        row.seal(keys);
+        Ok(codec::encode(&row))
+    })
+}
+
+/// Verifies an encoded row from a storage node, and replaces it by the open row.
+pub fn open_row(keys: &Keys, requested: &Requested<'_>, bytes: &mut Vec<u8>) -> Result<(), RejectedRow> {
+    let reject = |sort_key: &[u8], reason| RejectedRow::new(requested.table, sort_key, reason);
+    with_row!(requested.table, R => {
+        let mut row: R = codec::decode(bytes).map_err(|_| reject(requested.from, Rejection::Altered))?;
+        // A genuine row of another key or bucket would pass every other check.
+        if !requested.includes(&row) && !keys.has_bug(PlantedBug::MisplacedAccepted) {
+            return Err(reject(requested.from, Rejection::Misplaced));
+        }
+        let opened = if requested.with_detail && row.lacks_detail() { Err(Rejection::Altered) } else { row.open(keys) };
+        opened.map_err(|reason| reject(&row.sort_key(), reason))?;
+        if keys.state().is_encrypted() {
+            *bytes = codec::encode(&row);
+        }
+        Ok(())
+    })
+}
+
+/// [`Sealable::generation`] of an encoded row.
+pub fn generation_of(table: TableId, row: &[u8]) -> Result<Option<Generation>, CodecError> {
+    with_row!(table, R => Ok(codec::decode::<R>(row)?.generation()))
+}

@@ -1,0 +1,60 @@
+//! What a roster's entries say about the cluster's keys: which generations are in use, and which gateways have the newest.
+
+use super::entry::{NewKey, Statement};
+use super::key::SigningKey;
+use super::share;
+use hayloft_common::crypt::{KeyState, Ring};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use serde_bytes::ByteBuf;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// All fields but `state` are about the newest generation.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Encryption {
+    pub(super) state: KeyState,
+    /// `None` if only an invitation tells of the generation.
+    pub(super) check: Option<Hash>,
+    /// The removed gateways that each of its statements names. Concurrent rotations start the same generation.
+    pub(super) excluded: Vec<BTreeSet<NodeId>>,
+    pub(super) shares: BTreeMap<NodeId, Vec<ByteBuf>>,
+}
+
+impl Encryption {
+    /// `statements` have authority. Their order does not matter.
+    pub(super) fn of(statements: &[&Statement]) -> Self {
+        let state_in = |statement: &&Statement| match statement {
+            Statement::NewKey(NewKey { state, .. }) => Some(*state),
+            Statement::Invite(invitation) if invitation.grant.gateway => Some(invitation.keys),
+            _ => None,
+        };
+        let state = statements.iter().filter_map(state_in).max().unwrap_or_default();
+        let mut this = Self { state, ..Self::default() };
+        for statement in statements {
+            match statement {
+                Statement::NewKey(new) if new.state.newest == state.newest => {
+                    this.check = Some(new.check);
+                    this.excluded.push(new.excluded.clone());
+                }
+                Statement::ShareKey { generation, shares } if *generation == state.newest => {
+                    for (gateway, share) in shares {
+                        this.shares.entry(*gateway).or_default().push(share.clone());
+                    }
+                }
+                _ => {}
+            }
+        }
+        if this.check.is_some_and(|check| statements.contains(&&Statement::RetireKeys { check })) {
+            this.state.oldest = state.newest;
+        }
+        this
+    }
+
+    /// A share counts only if it holds the key that the root key has announced.
+    pub(super) fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
+        let shares = self.shares.get(&gateway.id())?.iter();
+        shares
+            .filter_map(|share| share::unwrap(share, self.state.newest, gateway))
+            .find(|ring| Some(ring.check()) == self.check)
+    }
+}
