@@ -128,6 +128,9 @@ impl BlockKey {
 
     /// A range of the plain bytes, from its [`BlockKey::stored_range`].
     pub fn decrypt_range(&self, stored: &[u8], range: &Range<usize>) -> Result<Bytes, Undecryptable> {
+        if self.flags & COMPRESSED != 0 {
+            return Err(Undecryptable);
+        }
         let plain = Bytes::from(self.decrypt_segments(range.start / SEGMENT, stored)?);
         let wanted = range.start % SEGMENT..range.start % SEGMENT + range.len();
         if wanted.end <= plain.len() { Ok(plain.slice(wanted)) } else { Err(Undecryptable) }

@@ -13,7 +13,10 @@ pub fn wrap(sealed: &Sealed) -> Bytes {
 
 /// The bytes of the [`Sealed`] value, or `None` for plaintext.
 pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
-    stored.strip_prefix(&MARKER).filter(|sealed| sealed.len() >= Sealed::OVERHEAD)
+    // A client can write the marker too. Whatever a node stores as plaintext must also be read as plaintext.
+    let is_sealed =
+        |bytes: &&[u8]| bytes.len() >= Sealed::OVERHEAD && Sealed::generation_in(bytes) != PLAINTEXT;
+    stored.strip_prefix(&MARKER).filter(is_sealed)
 }
 
 pub fn generation(stored: &[u8]) -> Generation {

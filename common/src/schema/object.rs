@@ -8,7 +8,7 @@ use super::metadata::ObjectMetadata;
 use super::{Row, RowError, TableId, rule, sort_key};
 use crate::codec::{self, CodecError, Format};
 use crate::crdt::wins;
-use crate::crypt::{BlockKey, Generation, PLAINTEXT, Sealed};
+use crate::crypt::{BlockKey, Generation, Sealed};
 use crate::hash::Hash;
 use crate::id::{BucketId, VersionId};
 use crate::limits;
@@ -226,7 +226,8 @@ impl Row for ObjectRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        let rank = |row: &Self| (row.stamp, row.live().map_or(PLAINTEXT, ObjectVersion::generation));
+        // At equal stamps a tombstone wins, whether or not the other row is sealed.
+        let rank = |row: &Self| (row.stamp, row.live().map_or(Generation::MAX, ObjectVersion::generation));
         if wins(rank(other), &other.state, rank(self), &self.state) {
             self.stamp = other.stamp;
             self.state = other.state.clone();

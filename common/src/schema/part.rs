@@ -8,7 +8,7 @@ use super::object::{BlockEntry, index_partition_key};
 use super::{Row, RowError, TableId, UploadRow, rule};
 use crate::codec::Format;
 use crate::crdt::wins;
-use crate::crypt::Sealed;
+use crate::crypt::{Generation, Sealed};
 use crate::id::{BucketId, UploadId, VersionId};
 use crate::limits;
 use crate::stamp::Stamp;
@@ -82,8 +82,9 @@ impl Row for PartRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        let rank =
-            |row: &Self| (row.stamp, Sealed::generation_of(row.live().and_then(|part| part.sealed.as_ref())));
+        // At equal stamps a tombstone wins, whether or not the other row is sealed.
+        let generation = |part: &PartVersion| Sealed::generation_of(part.sealed.as_ref());
+        let rank = |row: &Self| (row.stamp, row.live().map_or(Generation::MAX, generation));
         if wins(rank(other), &other.state, rank(self), &self.state) {
             self.stamp = other.stamp;
             self.state = other.state.clone();

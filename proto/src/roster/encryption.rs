@@ -31,21 +31,25 @@ impl Encryption {
         let state = statements.iter().filter_map(state_in).max().unwrap_or_default();
         let mut this = Self { state, ..Self::default() };
         for statement in statements {
+            if let Statement::NewKey(new) = statement
+                && new.state.newest == state.newest
+            {
+                this.check = Some(new.check);
+                this.excluded.push(new.excluded.clone());
+            }
+        }
+        for statement in statements {
             match statement {
-                Statement::NewKey(new) if new.state.newest == state.newest => {
-                    this.check = Some(new.check);
-                    this.excluded.push(new.excluded.clone());
-                }
-                Statement::ShareKey { generation, shares } if *generation == state.newest => {
+                Statement::ShareKey { check, shares } if Some(*check) == this.check => {
                     for (gateway, share) in shares {
                         this.shares.entry(*gateway).or_default().push(share.clone());
                     }
                 }
+                Statement::RetireKeys { check } if Some(*check) == this.check => {
+                    this.state.oldest = state.newest;
+                }
                 _ => {}
             }
-        }
-        if this.check.is_some_and(|check| statements.contains(&&Statement::RetireKeys { check })) {
-            this.state.oldest = state.newest;
         }
         this
     }

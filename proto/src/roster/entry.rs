@@ -2,7 +2,7 @@
 
 use super::key::{SigningKey, verify};
 use crate::message;
-use hayloft_common::crypt::{Generation, KeyState};
+use hayloft_common::crypt::KeyState;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -104,8 +104,9 @@ pub enum Statement {
     RetireSecret,
     /// Encrypts the cluster, or rotates its keys. Signed by the root key.
     NewKey(NewKey),
-    /// A generation's secret, encrypted for each of these gateways. Signed by the root key or by a gateway.
-    ShareKey { generation: Generation, shares: Vec<(NodeId, ByteBuf)> },
+    /// The secret with this check, encrypted for each of these gateways. Signed by the root key or by a gateway, which cannot know
+    /// the check in advance, and so cannot make it seem that the others have a later key.
+    ShareKey { check: Hash, shares: Vec<(NodeId, ByteBuf)> },
     /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
     /// which cannot know the check of a generation in advance.
     RetireKeys { check: Hash },

@@ -227,7 +227,7 @@ impl Roster {
         let wrap =
             |gateway: &RosterMember| Some((gateway.id, share::wrap(ring, gateway.id, entropy)?.into()));
         let shares: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
-        (!shares.is_empty()).then_some(Statement::ShareKey { generation: ring.generation(), shares })
+        (!shares.is_empty()).then_some(Statement::ShareKey { check: ring.check(), shares })
     }
 
     /// The gateways of an encrypted cluster that wait for the newest key.
