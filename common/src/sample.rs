@@ -320,7 +320,22 @@ impl<'a> Golden<'a> {
         }
     }
 
-    /// The same for what is stored with a format byte; each stands under its own name.
+    /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is known under the name, and that `reads`
+    /// accepts all that is.
+    pub fn check_written(&mut self, name: &str, written: &[u8], reads: impl Fn(&[u8]) -> bool) {
+        let mut say = |text: String| self.problems += &(text + "\n");
+        let (known, written) = (self.known.remove(name).unwrap_or_default(), hex::encode(written));
+        if !known.contains(written.as_str()) {
+            say(format!("to add:\n{name}\t{written}"));
+        }
+        for line in known {
+            if !hex::decode(line).is_ok_and(|bytes| reads(&bytes)) {
+                say(format!("{name}: no longer read: {line}"));
+            }
+        }
+    }
+
+    /// As [`Golden::check`], for what is stored with a format byte; each stands under its own name.
     pub fn check_stored<T: Format>(&mut self) {
         self.check(T::NAME, codec::encode::<T>, codec::decode::<T>);
     }

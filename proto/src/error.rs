@@ -315,6 +315,7 @@ mod tests {
             RpcError::StaleEpoch { layout: Bytes::from_static(b"layout") },
             RpcError::remote(RemoteCode::NoSpace, "disk 2 is full"),
             RpcError::remote(RemoteCode::Unknown(999), "from the future"),
+            RpcError::StaleKeys { reason: "generation 2".into() },
         ]
     }
 

@@ -13,4 +13,5 @@ mod greeting;
 mod homes;
 mod local_socket;
 mod roster;
+mod sealing;
 mod support;

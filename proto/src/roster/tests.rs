@@ -1,5 +1,7 @@
 //! Who has authority over what, and that merging does not depend on order.
 
+mod keys;
+
 use super::*;
 use crate::limits::MAX_GREETING;
 use hayloft_common::crypt::KeyState;

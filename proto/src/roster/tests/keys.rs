@@ -1,0 +1,312 @@
+//! Which gateways get the cluster's keys, and which key generations a roster accepts.
+
+use super::{GATEWAY, NODE, ROOT, admit, entry, founded, grant, grown, id, key};
+use crate::identity::Identity;
+use crate::roster::{
+    Entry, Invitation, MachineKeys, NewKey, RecoveryKey, Roster, RosterError, RosterMember, Statement, share,
+};
+use hayloft_common::crypt::{Generation, KeyState, Keys, MAX_GENERATION, PLAINTEXT, Ring};
+use hayloft_common::env::Entropy;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::sample::Golden;
+use std::collections::BTreeSet;
+
+/// The other gateway of [`grown`], and one that is added later.
+const SECOND: u8 = 12;
+const THIRD: u8 = 32;
+
+/// Makes shares reproducible.
+struct Fixed;
+
+impl Entropy for Fixed {
+    fn fill(&self, bytes: &mut [u8]) {
+        bytes.fill(9);
+    }
+}
+
+fn recovery() -> RecoveryKey {
+    RecoveryKey::new([0; 20])
+}
+
+fn ring(generation: Generation) -> Ring {
+    recovery().ring(recovery().authority().cluster).at(generation).unwrap()
+}
+
+fn state(newest: Generation, oldest: Generation) -> KeyState {
+    KeyState { newest, oldest }
+}
+
+fn encrypted() -> Roster {
+    grown().with_new_key(&recovery(), 1, &Fixed).unwrap()
+}
+
+fn rotated(roster: &Roster) -> Roster {
+    roster.with_new_key(&recovery(), roster.key_state().oldest, &Fixed).unwrap()
+}
+
+fn retired(roster: &Roster) -> Roster {
+    roster.signed(&roster.retirement().unwrap(), &key(GATEWAY)).unwrap()
+}
+
+fn with_gateway(roster: &Roster, gateway: NodeId) -> Roster {
+    let add = Statement::Add(grant(true), MachineKeys { node: None, gateway: Some(gateway) });
+    roster.signed(&add, &key(ROOT)).unwrap()
+}
+
+fn without(roster: &Roster, gateway: u8) -> Roster {
+    roster.signed(&roster.removal(vec![id(gateway)]), &key(ROOT)).unwrap()
+}
+
+fn shared_by(roster: &Roster, gateway: u8) -> Roster {
+    let sharing = roster.sharing(&roster.ring_for(&key(gateway)).unwrap(), &Fixed).unwrap();
+    roster.signed(&sharing, &key(gateway)).unwrap()
+}
+
+/// The roster as a node presents it that hides some statements.
+fn hiding(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Roster {
+    let shown = roster.entries().filter(|entry| !is_hidden(&entry.statement().unwrap()));
+    Roster::new(roster.authority()).with_entries(shown.cloned().collect()).unwrap()
+}
+
+/// The generation that a member can take from the roster. Its secret must be that of the recovery key.
+fn held_by(roster: &Roster, member: u8) -> Option<Generation> {
+    let held = roster.ring_for(&key(member))?;
+    assert_eq!(held.secret(), ring(held.generation()).secret());
+    Some(held.generation())
+}
+
+fn ids<'a>(members: impl Iterator<Item = &'a RosterMember>) -> BTreeSet<NodeId> {
+    members.map(|member| member.id).collect()
+}
+
+/// Invites [`THIRD`] as a gateway, and admits it.
+fn with_invited(roster: &Roster) -> Roster {
+    let (registrar, keys) = (id(NODE), roster.key_state());
+    let invitation = Invitation { key: id(30), grant: grant(true), registrar, expires_ms: u64::MAX, keys };
+    let entries = vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD), NODE)];
+    roster.with_entries(entries).unwrap()
+}
+
+#[test]
+fn every_gateway_gets_the_key_and_no_node_does() {
+    assert_eq!((grown().key_state(), grown().gateways_without_key().count()), (state(0, 0), 0));
+    assert_eq!(grown().with_key_shared(&recovery(), &Fixed).unwrap().digest(), grown().digest());
+    let bytes = encrypted().encode();
+    let roster = Roster::decode(&bytes).unwrap();
+    assert_eq!((roster.key_state(), roster.gateways_without_key().count()), (state(1, 1), 0));
+    assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(1); 2]);
+    assert_eq!([NODE, 11, 21, 10].map(|member| held_by(&roster, member)), [None; 4]);
+    let secret = *ring(1).secret();
+    assert!(!bytes.windows(32).any(|window| window == secret));
+}
+
+#[test]
+fn a_generated_identity_opens_its_share_also_after_it_was_saved() {
+    let generated = Identity::generate().unwrap();
+    let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
+    let roster = with_gateway(&encrypted(), generated.id()).with_key_shared(&recovery(), &Fixed).unwrap();
+    for identity in [generated, loaded] {
+        assert_eq!(roster.ring_for(&identity.signing_key()).unwrap().secret(), ring(1).secret());
+    }
+}
+
+#[test]
+fn a_share_opens_only_unchanged_and_only_for_its_gateway() {
+    let (ring, gateway) = (ring(1), key(GATEWAY));
+    let wrapped = share::wrap(&ring, gateway.id(), &Fixed).unwrap();
+    assert_eq!(share::unwrap(&wrapped, 1, &gateway).unwrap().secret(), ring.secret());
+    assert!(share::unwrap(&wrapped, 1, &key(SECOND)).is_none());
+    for at in 0..wrapped.len() {
+        let mut changed = wrapped.clone();
+        changed[at] ^= 0x80;
+        assert!(share::unwrap(&changed, 1, &gateway).is_none(), "{at}");
+        assert!(share::unwrap(&wrapped[..at], 1, &gateway).is_none(), "{at}");
+    }
+    // The neutral element, with which anybody could compute the agreed key, and a value that is not on the curve.
+    for y in [1, 2] {
+        let invalid = NodeId(std::array::from_fn(|at| if at == 0 { y } else { 0 }));
+        assert!(share::wrap(&ring, invalid, &Fixed).is_none(), "{y}");
+    }
+}
+
+#[test]
+fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_key() {
+    let joined = with_invited(&encrypted());
+    assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD)]));
+    assert_eq!(held_by(&joined, THIRD), None);
+    for roster in [shared_by(&joined, SECOND), joined.with_key_shared(&recovery(), &Fixed).unwrap()] {
+        assert_eq!(held_by(&roster, THIRD), Some(1));
+        assert!(roster.sharing(&ring(1), &Fixed).is_none());
+    }
+}
+
+#[test]
+fn a_share_of_another_secret_is_not_used() {
+    let roster = with_gateway(&encrypted(), id(THIRD));
+    let wrong = share::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
+    let statement = Statement::ShareKey { check: ring(1).check(), shares: vec![(id(THIRD), wrong.into())] };
+    assert_eq!(held_by(&roster.signed(&statement, &key(SECOND)).unwrap(), THIRD), None);
+}
+
+#[test]
+fn only_the_root_key_starts_a_generation_and_nodes_neither_share_nor_retire() {
+    let roster = with_gateway(&rotated(&encrypted()), id(THIRD));
+    let new = NewKey { state: state(3, PLAINTEXT), check: Hash([1; 32]), excluded: BTreeSet::new() };
+    for (statement, signer) in [
+        (Statement::NewKey(new.clone()), GATEWAY),
+        (Statement::NewKey(new), NODE),
+        (roster.sharing(&ring(2), &Fixed).unwrap(), NODE),
+        (roster.retirement().unwrap(), NODE),
+    ] {
+        let result = roster.signed(&statement, &key(signer));
+        assert!(matches!(result, Err(RosterError::NotAuthorized)), "{statement:?}");
+    }
+}
+
+#[test]
+fn a_wrong_recovery_key_neither_rotates_nor_shares() {
+    let (roster, wrong) = (with_gateway(&encrypted(), id(THIRD)), RecoveryKey::new([1; 20]));
+    assert!(matches!(roster.with_new_key(&wrong, 1, &Fixed), Err(RosterError::OtherAuthority)));
+    assert!(roster.with_key_shared(&wrong, &Fixed).is_err());
+    let other_cluster = recovery().ring(wrong.authority().cluster);
+    for other in [wrong.ring(roster.authority().cluster), other_cluster] {
+        assert_ne!(other.at(1).unwrap().check(), ring(1).check());
+    }
+}
+
+#[test]
+fn the_last_generation_cannot_be_rotated() {
+    let check = ring(MAX_GENERATION).check();
+    let last = NewKey { state: state(MAX_GENERATION, MAX_GENERATION), check, excluded: BTreeSet::new() };
+    let roster = founded().signed(&Statement::NewKey(last), &key(ROOT)).unwrap();
+    let result = roster.with_new_key(&recovery(), MAX_GENERATION, &Fixed);
+    assert!(matches!(result, Err(RosterError::NoGenerationLeft)));
+}
+
+#[test]
+fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
+    let removed = without(&encrypted(), SECOND);
+    assert_eq!(ids(removed.removed_gateways_with_key()), BTreeSet::from([id(SECOND)]));
+    let roster = rotated(&removed);
+    assert_eq!(roster.removed_gateways_with_key().count(), 0);
+    assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(2), None]);
+    let deceived = hiding(&roster, |statement| matches!(statement, Statement::Remove { .. }));
+    assert!(deceived.member(id(SECOND)).is_some());
+    assert!(deceived.sharing(&ring(2), &Fixed).is_none());
+}
+
+#[test]
+fn what_a_gateway_signed_before_its_removal_does_not_affect_the_next_generation() {
+    let mut roster = encrypted();
+    for check in [ring(1).check(), Hash([0; 32])] {
+        let junk = Statement::ShareKey { check, shares: vec![(id(GATEWAY), vec![0_u8; 80].into())] };
+        for statement in [junk, Statement::RetireKeys { check }] {
+            roster = roster.signed(&statement, &key(SECOND)).unwrap();
+        }
+    }
+    assert_eq!(held_by(&roster, GATEWAY), Some(1));
+    let roster = rotated(&without(&roster, SECOND));
+    assert_eq!((roster.key_state(), held_by(&roster, GATEWAY)), (state(2, 1), Some(2)));
+    let early = roster.signed(&roster.retirement().unwrap(), &key(SECOND));
+    assert!(matches!(early, Err(RosterError::NotAuthorized)));
+}
+
+#[test]
+fn concurrent_rotations_start_one_generation_and_show_that_another_is_needed() {
+    let base = shared_by(&with_gateway(&encrypted(), id(THIRD)), GATEWAY);
+    let [a, b] = [SECOND, THIRD].map(|gateway| rotated(&without(&base, gateway)));
+    let roster = a.merged(&b.encode()).unwrap();
+    assert_eq!(roster.digest(), b.merged(&a.encode()).unwrap().digest());
+    assert_eq!(roster.key_state(), state(2, 1));
+    // Each rotation gave the key to the gateway that the other removed.
+    assert_eq!([GATEWAY, SECOND, THIRD].map(|member| held_by(&roster, member)), [Some(2); 3]);
+    assert_eq!(ids(roster.removed_gateways_with_key()), BTreeSet::from([id(SECOND), id(THIRD)]));
+    let roster = rotated(&roster);
+    assert_eq!([GATEWAY, SECOND, THIRD].map(|member| held_by(&roster, member)), [Some(3), None, None]);
+    assert_eq!(roster.removed_gateways_with_key().count(), 0);
+}
+
+#[test]
+fn a_retirement_ends_only_the_change_that_it_names() {
+    assert!(grown().retirement().is_none() && encrypted().retirement().is_none());
+    let converting = rotated(&grown());
+    assert_eq!(converting.key_state(), state(1, PLAINTEXT));
+    let converted = retired(&converting);
+    assert_eq!((converted.key_state(), converted.retirement()), (state(1, 1), None));
+    assert_eq!(converted.merged(&converting.encode()).unwrap().key_state(), state(1, 1));
+    assert_eq!(rotated(&converted).key_state(), state(2, 1));
+    assert_eq!(retired(&rotated(&converted)).key_state(), state(2, 2));
+    // A rotation that races with the retirement keeps plaintext readable until it is retired itself.
+    let raced = rotated(&converting).merged(&converted.encode()).unwrap();
+    assert_eq!(raced.key_state(), state(2, PLAINTEXT));
+    let readmitted = converted.with_new_key(&recovery(), PLAINTEXT, &Fixed).unwrap();
+    assert_eq!(readmitted.key_state(), state(2, PLAINTEXT));
+}
+
+#[test]
+fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
+    let roster = shared_by(&with_invited(&retired(&rotated(&rotated(&grown())))), GATEWAY);
+    let credential = Roster::decode(&roster.credential(id(THIRD))).unwrap();
+    let without_new_keys = hiding(&roster, |statement| matches!(statement, Statement::NewKey(_)));
+    for shown in [credential, without_new_keys] {
+        assert_eq!((shown.key_state(), held_by(&shown, THIRD)), (state(2, 2), None));
+        assert_eq!(held_by(&shown.merged(&roster.encode()).unwrap(), THIRD), Some(2));
+    }
+    let unretired = hiding(&roster, |statement| matches!(statement, Statement::RetireKeys { .. }));
+    assert_eq!((unretired.key_state(), held_by(&unretired, THIRD)), (state(2, 2), Some(2)));
+}
+
+#[test]
+fn only_the_invitation_of_a_gateway_sets_the_key_state() {
+    let (registrar, keys) = (id(NODE), state(9, PLAINTEXT));
+    let invitation = Invitation { key: id(30), grant: grant(false), registrar, expires_ms: 0, keys };
+    let roster = encrypted().signed(&Statement::Invite(invitation), &key(GATEWAY)).unwrap();
+    assert_eq!(roster.key_state(), state(1, 1));
+}
+
+/// A conversion, a new gateway, and the removal of another, with every statement about keys.
+fn history() -> Roster {
+    let joined = shared_by(&with_invited(&retired(&rotated(&grown()))), SECOND);
+    retired(&rotated(&without(&joined, SECOND)))
+}
+
+fn is_end_of_history(roster: &Roster) -> bool {
+    roster.key_state() == state(2, 2)
+        && [GATEWAY, SECOND, THIRD].map(|member| held_by(roster, member)) == [Some(2), None, Some(2)]
+}
+
+#[test]
+fn the_order_in_which_key_statements_arrive_does_not_matter() {
+    let expected = history();
+    let is_about_keys = |statement: &Statement| {
+        !matches!(statement, Statement::Add(..) | Statement::Invite(_) | Statement::Admit { .. })
+    };
+    let base = hiding(&expected, is_about_keys);
+    let mut entries: Vec<Entry> = expected.entries().filter(|entry| !base.contains(entry)).cloned().collect();
+    assert_eq!(entries.len(), 8);
+    for seed in 0..16_u8 {
+        entries.sort_by_cached_key(|entry| Hash::of(&[entry.id().0, [seed; 32]].concat()));
+        let add = |roster: Roster, entry: &Entry| roster.with_entries(vec![entry.clone()]).unwrap();
+        let roster = entries.iter().fold(base.clone(), add);
+        assert_eq!(roster.digest(), expected.digest(), "{seed}");
+        assert!(is_end_of_history(&roster), "{seed}");
+    }
+}
+
+#[test]
+fn statements_shares_and_what_the_recovery_key_opens_keep_their_form() {
+    let mut golden = Golden::new(include_str!("../../../tests/golden/keys.txt"));
+    golden.check_written("roster", &history().encode(), |bytes| {
+        Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && is_end_of_history(&roster))
+    });
+    golden.check_written("share", &share::wrap(&ring(1), id(GATEWAY), &Fixed).unwrap(), |bytes| {
+        share::unwrap(bytes, 1, &key(GATEWAY)).is_some_and(|shared| shared.check() == ring(1).check())
+    });
+    let sealed = Keys::new(&ring(1), 1).seal(b"context", b"value").unwrap();
+    golden.check_written("sealed under the recovery key", &sealed.0, |bytes| {
+        Keys::new(&ring(3), 1).open(b"context", bytes).is_ok_and(|value| value == b"value")
+    });
+    let problems = golden.finish();
+    assert!(problems.is_empty(), "{problems}");
+}
