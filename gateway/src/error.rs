@@ -61,6 +61,15 @@ pub enum DomainError {
     #[error("the range {first}..={last} is outside the source object, which has {size} bytes")]
     InvalidSourceRange { first: u64, last: u64, size: u64 },
 
+    #[error(
+        "the object is encrypted with a customer-provided key (SSE-C), and its content is accessible only with that key"
+    )]
+    CustomerKeyMissing,
+    #[error("the customer-provided key is not the one that the object is encrypted with")]
+    CustomerKeyWrong,
+    #[error("the object is not encrypted with a customer-provided key: send the request without one")]
+    CustomerKeyUnexpected,
+
     #[error("the body does not match its Content-MD5")]
     BadDigest,
     #[error("the body's {} is {found}, not {expected}", .algorithm.name())]

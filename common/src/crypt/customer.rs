@@ -5,6 +5,7 @@
 
 use super::block::BlockKey;
 use crate::hash::Hash;
+use aws_lc_rs::cipher::{AES_256, DecryptingKey, DecryptionContext, EncryptingKey, UnboundCipherKey};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use std::fmt;
 
@@ -33,9 +34,23 @@ impl CustomerKey {
         verify_slices_are_equal(&self.check(check.salt).mac, &check.mac).is_ok()
     }
 
-    /// What stands in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content.
+    /// What stands in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content. It is the
+    /// digest encrypted as one AES block, so that a copy to another mode gets its MD5 back without reading the data.
+    #[expect(clippy::expect_used, reason = "16 bytes are one AES block")]
     pub fn conceal_md5(&self, check: &KeyCheck, md5: &[u8; 16]) -> [u8; 16] {
-        self.short_hash("hayloft customer etag", &[check.salt, *md5].concat())
+        let mut block = *md5;
+        let key = EncryptingKey::ecb(self.etag_key(check));
+        key.and_then(|key| key.encrypt(&mut block).map(drop)).expect("one block");
+        block
+    }
+
+    /// Reverses [`CustomerKey::conceal_md5`].
+    #[expect(clippy::expect_used, reason = "16 bytes are one AES block")]
+    pub fn reveal_md5(&self, check: &KeyCheck, concealed: &[u8; 16]) -> [u8; 16] {
+        let mut block = *concealed;
+        let key = DecryptingKey::ecb(self.etag_key(check));
+        key.and_then(|key| key.decrypt(&mut block, DecryptionContext::None).map(drop)).expect("one block");
+        block
     }
 
     /// Makes the key of `block` depend on this key. A masked key is returned unchanged.
@@ -46,6 +61,12 @@ impl CustomerKey {
     /// Reverses [`CustomerKey::mask`]. A key without a mask is returned unchanged.
     pub fn unmask(&self, block: &Hash, key: BlockKey) -> BlockKey {
         if key.is_masked() { key.toggle_mask(&self.pad(block)) } else { key }
+    }
+
+    #[expect(clippy::expect_used, reason = "any 32 bytes are an AES-256 key")]
+    fn etag_key(&self, check: &KeyCheck) -> UnboundCipherKey {
+        UnboundCipherKey::new(&AES_256, &self.hash("hayloft customer etag", &check.salt))
+            .expect("a key of 32 bytes")
     }
 
     fn pad(&self, block: &Hash) -> [u8; 32] {
@@ -61,6 +82,14 @@ impl CustomerKey {
         std::array::from_fn(|at| hash[at])
     }
 }
+
+impl PartialEq for CustomerKey {
+    fn eq(&self, other: &Self) -> bool {
+        verify_slices_are_equal(&self.0, &other.0).is_ok()
+    }
+}
+
+impl Eq for CustomerKey {}
 
 impl fmt::Debug for CustomerKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -28,7 +28,7 @@ pub use floor::FloorRow;
 pub use k2v_item::K2vItemRow;
 pub use key::{KeyId, KeyRow, Permissions};
 pub use lock::{Lock, Retention, RetentionMode};
-pub use metadata::{ChecksumMethod, ImportMark, Initiator, ObjectMetadata};
+pub use metadata::{ChecksumMethod, Encryption, ImportMark, Initiator, KmsLabel, ObjectMetadata};
 pub use object::{
     BlockEntry, ManifestRow, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, PartEntry,
     Slot, VersionExtension, index_partition_key, index_shard,

@@ -3,6 +3,7 @@
 use super::checksum::ChecksumAlgorithm;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use hayloft_common::crypt::CustomerKey;
 use std::sync::{Arc, OnceLock};
 
 /// What a client sends, piece by piece. It ends after the last byte; an error ends it too.
@@ -67,4 +68,6 @@ pub struct BodyChecks {
     pub md5: Option<[u8; 16]>,
     /// At most one extra checksum.
     pub checksum: Option<ChecksumRequest>,
+    /// The key to encrypt the body with (SSE-C). It must be the one of the object's or the upload's metadata.
+    pub customer_key: Option<CustomerKey>,
 }

@@ -2,11 +2,13 @@
 //! layer translates.
 
 use super::checksums;
+use super::encryption::{EncryptionStatus, RequestedEncryption};
 use crate::blocks::body::BodyChecks;
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::precondition::Condition;
+use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::{UploadId, VersionId};
 use hayloft_common::schema::{ChecksumKind, Initiator, ObjectDetail, ObjectMetadata, ObjectVersion};
 use hayloft_common::stamp::Stamp;
@@ -68,6 +70,7 @@ pub struct PutDone {
     pub checksum: Option<Checksum>,
     pub modified_ms: u64,
     pub size: u64,
+    pub encryption: EncryptionStatus,
 }
 
 /// One part of a completed multipart object.
@@ -89,9 +92,18 @@ pub struct ObjectHead {
     pub stamp: Stamp,
     /// The requested part, if any.
     pub part: Option<PartView>,
+    /// See [`EncryptionStatus::is_encrypted`].
+    pub(super) is_encrypted: bool,
+    /// Set by [`ObjectHead::unlock`].
+    pub(super) customer_key: Option<CustomerKey>,
 }
 
 impl ObjectHead {
+    /// The head of a whole version that is not known to be encrypted.
+    pub(crate) fn new(version: ObjectVersion, stamp: Stamp) -> Self {
+        Self { version, stamp, part: None, is_encrypted: false, customer_key: None }
+    }
+
     pub(crate) fn detail(&self) -> Result<&ObjectDetail, DomainError> {
         let missing = || DomainError::Internal("an object row was read without its detail".into());
         self.version.detail.as_deref().ok_or_else(missing)
@@ -116,6 +128,8 @@ pub struct CopyObject {
     pub metadata: Option<ObjectMetadata>,
     /// Ask for a full-object checksum of this algorithm. The data is read once if it can't be derived from the source's.
     pub checksum: Option<ChecksumAlgorithm>,
+    /// Replaces the mode in the metadata, so a copy never inherits its source's.
+    pub encryption: RequestedEncryption,
 }
 
 /// Where a listing of objects begins.
@@ -245,11 +259,12 @@ pub struct UploadRef {
 /// The result of storing a part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartDone {
-    /// MD5 in hex, without quotes.
+    /// MD5 in hex, without quotes. It is concealed if the upload has a customer key.
     pub etag: String,
     pub checksum: Option<Checksum>,
     pub modified_ms: u64,
     pub size: u64,
+    pub encryption: EncryptionStatus,
 }
 
 /// One stored part.

@@ -117,7 +117,7 @@ impl Overlay {
     ) -> Result<(), DomainError> {
         let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
         let version = &about.head.version;
-        let checks = BodyChecks { length: Some(version.size), md5: about.md5, checksum: None };
+        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
         let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), metadata, checks };
         self.objects.import(put, self.import_of(bucket, key, version), body_of(content)).await
     }

@@ -209,7 +209,7 @@ impl Overlay {
             return Ok(Fetched::Conflict);
         }
         let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;
-        let checks = BodyChecks { length: Some(version.size), md5: about.md5, checksum: None };
+        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
         let put = PutObject { bucket: bucket.clone(), key: key.clone(), metadata, checks };
         let stored = self.objects.import_noncurrent(put, version.etag.clone(), at, body_of(body)).await;
         outcome(stored, version.size)

@@ -69,7 +69,7 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
         ..version(modified.unwrap_or_default() * 1000, size, etag)
     };
     let has_tags = text(headers, "x-amz-tagging-count").is_some_and(|count| count != "0");
-    Ok((RemoteHead { head: ObjectHead { version, stamp: Stamp::ZERO, part: None }, has_tags, md5 }, bytes))
+    Ok((RemoteHead { head: ObjectHead::new(version, Stamp::ZERO), has_tags, md5 }, bytes))
 }
 
 /// Whether a response holds other bytes than are stored: those have a known length and a strong ETag.

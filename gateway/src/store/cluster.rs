@@ -11,6 +11,7 @@ use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
+use hayloft_common::crypt::PLAINTEXT;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
@@ -268,6 +269,10 @@ impl Store for ClusterStore {
 
     fn is_encrypted(&self) -> bool {
         self.cluster.key_state().is_encrypted()
+    }
+
+    fn accepts_plaintext(&self) -> bool {
+        self.cluster.key_state().oldest == PLAINTEXT
     }
 
     fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {

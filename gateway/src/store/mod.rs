@@ -170,6 +170,11 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Whether some rows may be stored in plaintext: the cluster is not encrypted, or its conversion is unfinished.
+    fn accepts_plaintext(&self) -> bool {
+        !self.is_encrypted()
+    }
+
     /// Writes rows of one partition in one transaction a node.
     async fn write_rows(
         &self,

@@ -10,6 +10,10 @@
 //!
 //! Storage nodes enforce Object Lock, so they call [`ObjectMetadata::lock`]. Everything else is opaque to them.
 
+mod encryption;
+
+pub use encryption::{Encryption, KmsLabel};
+
 use super::checksum::ChecksumKind;
 use super::lock::{Lock, Retention, RetentionMode};
 use super::setting::{AccessList, TagSet};
@@ -41,6 +45,8 @@ const INITIATOR: &str = ":initiator";
 const OBJECT_CHECKSUM: &str = ":checksum";
 /// `ALGORITHM KIND`. It differs from [`OBJECT_CHECKSUM`] because a 0.2 gateway copies it to the object that it completes.
 const UPLOAD_CHECKSUM: &str = ":upload-checksum";
+/// The text form of an [`Encryption`].
+const ENCRYPTION: &str = ":encryption";
 
 fn is_reserved(name: &str) -> bool {
     name == TAGS || name == ACL || [LOCK_PREFIX, "hayloft", ":"].iter().any(|prefix| name.starts_with(prefix))
@@ -235,6 +241,15 @@ impl ObjectMetadata {
 
     pub fn set_upload_checksum(&mut self, method: Option<ChecksumMethod<'_>>) {
         self.set(UPLOAD_CHECKSUM, method.map(ChecksumMethod::format));
+    }
+
+    /// The encryption mode that the client requested. A malformed one counts as none; block keys that are masked stay so.
+    pub fn encryption(&self) -> Option<Encryption> {
+        Encryption::parse(self.get(ENCRYPTION)?)
+    }
+
+    pub fn set_encryption(&mut self, encryption: Option<&Encryption>) {
+        self.set(ENCRYPTION, encryption.map(Encryption::format));
     }
 
     /// Whether both are equal apart from the order of their entries, which `==` does not ignore.

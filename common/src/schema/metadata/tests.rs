@@ -47,6 +47,7 @@ fn entries() -> impl Strategy<Value = Entries> {
         INITIATOR,
         OBJECT_CHECKSUM,
         UPLOAD_CHECKSUM,
+        ENCRYPTION,
         "x-amz-object-lock-later",
         "content-type",
         "x-amz-meta-a",
@@ -143,6 +144,25 @@ fn every_attribute_keeps_its_stored_form() {
     assert_eq!(reported, ["content-type", "x-amz-tagging-count", LOCK_MODE, LOCK_UNTIL, LOCK_HOLD]);
     metadata.clear_provenance();
     assert_eq!((metadata.completed_upload(), metadata.import_mark()), (None, None));
+}
+
+#[test]
+fn every_encryption_mode_keeps_its_stored_form() {
+    let label = KmsLabel { key_id: "alias/a key".into(), context: Some("e30=".into()), bucket_key: true };
+    let check = crate::crypt::KeyCheck { salt: [1; 16], mac: [2; 16] };
+    let modes = [
+        (Encryption::Aes256, "AES256".to_owned()),
+        (Encryption::Kms(KmsLabel::default()), "aws:kms false - ".to_owned()),
+        (Encryption::Kms(label), "aws:kms true 6533303d alias/a key".to_owned()),
+        (Encryption::Customer(check), format!("customer {} {}", "01".repeat(16), "02".repeat(16))),
+    ];
+    let mut metadata = ObjectMetadata::default();
+    for (mode, text) in modes {
+        metadata.set_encryption(Some(&mode));
+        assert_eq!(metadata, stored(&[(":encryption", text.as_str())]));
+        assert_eq!((metadata.encryption(), metadata.response_headers().count()), (Some(mode), 0));
+    }
+    assert_eq!(stored(&[(ENCRYPTION, "customer 01")]).encryption(), None);
 }
 
 #[test]
