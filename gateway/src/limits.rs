@@ -61,7 +61,7 @@ pub const QUOTA_COUNT_AGE: Duration = Duration::from_secs(10);
 pub const QUOTA_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// What an open upload said of its checksums is remembered for so long.
 pub const UPLOAD_SUMS_AGE: Duration = Duration::from_hours(24);
-/// Blocks in remembered lists of parts that came through this gateway (36 bytes each; see `objects::complete`).
+/// Blocks in remembered lists of parts that came through this gateway (80 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
 /// Whole objects that are fetched from an origin at once because clients read ranges of them.

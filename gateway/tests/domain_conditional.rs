@@ -7,7 +7,8 @@ use futures::future::join_all;
 use hayloft_common::schema::{BlockOwner, KeyId, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
-    IdempotencyToken, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone, UploadRef,
+    IdempotencyToken, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone,
+    RequestedEncryption, UploadRef,
 };
 use std::sync::Arc;
 
@@ -183,7 +184,13 @@ async fn copies_depend_on_what_is_in_their_place() {
         let key = format!("to-{size}");
         put(gateway, &bucket, "from", &data).await.unwrap();
         let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-        let copy = || CopyObject { bucket: bucket.clone(), key: key.clone(), metadata: None, checksum: None };
+        let copy = || CopyObject {
+            bucket: bucket.clone(),
+            key: key.clone(),
+            metadata: None,
+            checksum: None,
+            encryption: RequestedEncryption::default(),
+        };
         let copy_if = |condition| gateway.objects.copy_if(&source, copy(), Some(condition));
         assert!(is_404(&copy_if(etag("x")).await));
         let made = copy_if(Precondition::Absent).await.unwrap();

@@ -7,7 +7,7 @@ use crate::replicas::Replicas;
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CopyObject, CreateUpload, DomainError, Gateway, ListRequest, ListStart, ListUploads,
-    Listed, NewBucket, UploadRef,
+    Listed, NewBucket, RequestedEncryption, UploadRef,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -358,6 +358,7 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
                         key: "copy".into(),
                         metadata: None,
                         checksum: None,
+                        encryption: RequestedEncryption::default(),
                     };
                     gateway.objects.copy(&head, copy).await.unwrap();
                     source = true;

@@ -225,7 +225,8 @@ async fn copied_parts_share_whole_blocks_and_cut_the_others() {
     for range in [0..1_000_000u64, 0..block, 100..101, 100..3 * block, block..1_000_000, 65_000..66_000] {
         let upload = begin(&gateway, &bucket, sum).await;
         let before = store.blocks();
-        let done = gateway.objects.copy_part(upload.clone(), 1, &source, Some(range.clone())).await.unwrap();
+        let done =
+            gateway.objects.copy_part(upload.clone(), 1, &source, Some(range.clone()), None).await.unwrap();
         assert!(store.blocks() <= before + 2, "{range:?} stored whole blocks again");
         let want = &data[range.start as usize..range.end as usize];
         assert_eq!((done.etag.clone(), done.size), (md5_hex(want), want.len() as u64));
@@ -236,11 +237,11 @@ async fn copied_parts_share_whole_blocks_and_cut_the_others() {
         assert!(get(&gateway, &bucket, "big").await.unwrap() == want, "{range:?}");
     }
     let upload = begin(&gateway, &bucket, None).await;
-    let done = gateway.objects.copy_part(upload.clone(), 1, &tiny, Some(2..5)).await.unwrap();
+    let done = gateway.objects.copy_part(upload.clone(), 1, &tiny, Some(2..5), None).await.unwrap();
     complete(&gateway, &upload, vec![named(1, &done)]).await.unwrap();
     assert_eq!(get(&gateway, &bucket, "big").await.unwrap(), b"234");
     let upload = begin(&gateway, &bucket, None).await;
-    let error = gateway.objects.copy_part(upload, 1, &tiny, Some(5..11)).await.unwrap_err();
+    let error = gateway.objects.copy_part(upload, 1, &tiny, Some(5..11), None).await.unwrap_err();
     assert!(matches!(error, DomainError::InvalidSourceRange { first: 5, last: 10, size: 10 }));
 }
 

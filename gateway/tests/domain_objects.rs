@@ -7,6 +7,7 @@ use futures::StreamExt as _;
 use hayloft_common::schema::{ObjectData, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyError, BodyFault, ChecksumAlgorithm, ChecksumRequest, CopyObject, DomainError, Expected,
+    RequestedEncryption,
 };
 use hayloft_gateway::limits::DomainConfig;
 use proptest::prelude::*;
@@ -295,6 +296,7 @@ async fn a_copy_is_an_object_of_its_own() {
             key: "to".into(),
             metadata: Some(ObjectMetadata::from_headers(vec![("content-type".into(), "other".into())])),
             checksum: Some(ChecksumAlgorithm::Sha256),
+            encryption: RequestedEncryption::default(),
         };
         let done = gateway.objects.copy(&source, copy).await.unwrap();
         assert_eq!(store.calls().get("put_block").copied(), before, "a copy moved data");
@@ -313,7 +315,13 @@ async fn a_copy_is_an_object_of_its_own() {
     store.spoil_blocks(1, true);
     store.spoil_blocks(2, true);
     let source = gateway.objects.head(&bucket, "to", None).await.unwrap();
-    let copy = CopyObject { bucket: bucket.clone(), key: "to2".into(), metadata: None, checksum: None };
+    let copy = CopyObject {
+        bucket: bucket.clone(),
+        key: "to2".into(),
+        metadata: None,
+        checksum: None,
+        encryption: RequestedEncryption::default(),
+    };
     assert!(matches!(gateway.objects.copy(&source, copy).await, Err(DomainError::Damaged { .. })));
     assert!(matches!(get(&gateway, &bucket, "to2").await, Err(DomainError::NoSuchKey { .. })));
 }
@@ -329,7 +337,13 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
     // The one that has them hears of references late.
     store.set_stale(2, 255);
     let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
-    let copy = CopyObject { bucket: bucket.clone(), key: "to".into(), metadata: None, checksum: None };
+    let copy = CopyObject {
+        bucket: bucket.clone(),
+        key: "to".into(),
+        metadata: None,
+        checksum: None,
+        encryption: RequestedEncryption::default(),
+    };
     gateway.objects.copy(&source, copy).await.unwrap();
     store.set_dead(2, true);
     assert_eq!(get(&gateway, &bucket, "to").await.unwrap(), data);

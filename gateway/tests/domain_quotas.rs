@@ -7,7 +7,7 @@ use hayloft_common::k2v::Context;
 use hayloft_common::schema::{KeyId, ObjectMetadata, Quotas};
 use hayloft_gateway::domain::{
     BodyChecks, BodyError, BodyFault, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway,
-    NamedPart, NewKey, Right, UploadRef,
+    NamedPart, NewKey, RequestedEncryption, Right, UploadRef,
 };
 use hayloft_proto::k2v::insert_of;
 use std::sync::Arc;
@@ -74,8 +74,13 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
     assert_eq!(refused(put(g, &bucket, "a", &[2; 701]).await), (1000, 1000, 1));
     put(g, &bucket, "a", &[2; 600]).await.unwrap();
     let head = g.objects.head(&bucket, "b", None).await.unwrap();
-    let copy =
-        |key: &str| CopyObject { bucket: bucket.clone(), key: key.into(), metadata: None, checksum: None };
+    let copy = |key: &str| CopyObject {
+        bucket: bucket.clone(),
+        key: key.into(),
+        metadata: None,
+        checksum: None,
+        encryption: RequestedEncryption::default(),
+    };
     assert_eq!(refused(g.objects.copy(&head, copy("d")).await), (3, 3, 1));
     assert_eq!(refused(g.objects.copy(&head, copy("c")).await), (900, 1000, 300));
     assert_eq!(get(g, &bucket, "c").await.unwrap(), b"");

@@ -8,7 +8,7 @@ use hayloft_common::config::size::parse_duration;
 use hayloft_common::date::read_iso;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Snapshots};
-use hayloft_common::schema::{BlockEntry, ObjectData};
+use hayloft_common::schema::{BlockEntry, Encryption, ObjectData};
 use hayloft_proto::admin::{
     BucketSnapshot, CleanedUploads, CleanupIncompleteUploads, CreateBucketSnapshot, DeleteBucketSnapshot,
     DeletedObjects, InspectedBlock, InspectedObject, InspectedVersion, RestoreObjects, RestoredObjects,
@@ -106,7 +106,7 @@ impl Admin {
         Ok(CleanedUploads { uploads_deleted: self.gateway.objects.abort_older(&bucket, before).await? })
     }
 
-    /// What is stored of an object.
+    /// What is stored of an object, without any key.
     pub(super) async fn inspect_object(&self, call: &Call) -> Result<InspectedObject, AdminError> {
         let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
         let bucket = self.stored_bucket(id).await?;
@@ -122,19 +122,27 @@ impl Admin {
             Some(ObjectData::Blocks(blocks) | ObjectData::Manifest { first: blocks, .. }) => {
                 blocks.iter().map(&mut block).collect()
             }
-            Some(ObjectData::Inline(_)) | None => Vec::new(),
+            Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. }) | None => Vec::new(),
         };
+        let (encryption, mut metadata) = (head.encryption(), head.metadata().clone());
+        let has_customer_key = matches!(encryption.mode, Some(Encryption::Customer(_)));
+        if has_customer_key {
+            // The stored entry would let its reader test guesses of the key.
+            metadata.set_encryption(None);
+            metadata.set_header("x-amz-server-side-encryption-customer-algorithm", Some("AES256".into()));
+        }
+        let headers = metadata.raw_entries().to_vec();
         let version = InspectedVersion {
             uuid: version.id,
             timestamp: date::iso(version.modified_ms),
-            encrypted: false,
+            encrypted: encryption.is_encrypted,
             uploading: false,
             aborted: false,
             delete_marker: false,
-            inline: matches!(data, Some(ObjectData::Inline(_))),
+            inline: matches!(data, Some(ObjectData::Inline(_) | ObjectData::InlineBlock { .. })),
             size: version.size,
             etag: version.etag.clone(),
-            headers: head.metadata().raw_entries().to_vec(),
+            headers,
             blocks,
         };
         Ok(InspectedObject { bucket_id: id, key: key.to_owned(), versions: vec![version] })

@@ -1,12 +1,14 @@
-//! Bytes to blocks and back: what clients send is cut, hashed, compressed and stored; what they ask for is fetched ahead.
+//! Bytes to blocks and back: what clients send is cut, compressed, encrypted and stored; what they ask for is fetched ahead.
 
 pub(crate) mod body;
 pub(crate) mod budget;
 pub(crate) mod checksum;
 pub(crate) mod digest;
+pub(crate) mod encrypt;
 pub(crate) mod read;
 pub(crate) mod receive;
 pub(crate) mod references;
+pub(crate) mod rewrite;
 
 use crate::limits::DomainConfig;
 use crate::rows::Rows;

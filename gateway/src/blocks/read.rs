@@ -7,13 +7,18 @@
 //! Memory is always claimed for the block that the client is waiting for, and for further blocks only while some is free. A raw
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
 //! chunks, one round trip per GiB.
+//!
+//! An encrypted block is copied once as it is decrypted. If it was compressed first, it has no slices. A prefetch starts before the
+//! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
 
 use super::Blocks;
 use super::budget::{Claim, hold};
+use super::encrypt::{inline_bytes, undecryptable, unmasked};
 use crate::error::DomainError;
 use crate::limits::GET_BLOCKS_AHEAD;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
+use hayloft_common::crypt::CustomerKey;
 use hayloft_common::env::TaskHandle;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MANIFEST_CHUNK;
@@ -31,7 +36,7 @@ const FETCH_TRIES: u32 = 4;
 /// A piece of a block on its way. Dropping it stops the fetch.
 pub(crate) struct Fetch {
     pub(crate) piece: Piece,
-    result: oneshot::Receiver<Result<Bytes, DomainError>>,
+    result: oneshot::Receiver<Result<(Bytes, Claim), DomainError>>,
     task: TaskHandle,
 }
 
@@ -53,37 +58,49 @@ impl Fetch {
         Self { piece, result, task }
     }
 
-    async fn wait(mut self) -> Result<Bytes, DomainError> {
-        match (&mut self.result).await {
-            Ok(block) => block,
-            Err(_) => Err(DomainError::Internal("a block fetch was cancelled".into())),
+    /// The plain bytes of the piece. `customer_key` is needed if the fetch was started with a masked key.
+    pub(super) async fn wait(mut self, customer_key: Option<&CustomerKey>) -> Result<Bytes, DomainError> {
+        let Ok(fetched) = (&mut self.result).await else {
+            return Err(DomainError::Internal("a block fetch was cancelled".into()));
+        };
+        let (mut bytes, claim) = fetched?;
+        if self.piece.is_masked() {
+            let customer_key = customer_key.ok_or(DomainError::CustomerKeyMissing)?;
+            bytes = self.piece.unmasked(Some(customer_key)).decrypt(bytes)?;
         }
+        Ok(hold(bytes, claim))
     }
 }
 
 impl Blocks {
-    async fn fetch(&self, piece: Piece, mut claim: Claim) -> Result<Bytes, DomainError> {
-        let Piece { entry, from, to } = piece;
-        if piece.is_small() {
-            match self.rows.store.get_slice(entry, from..to).await {
-                Ok(slice) => return Ok(hold(slice, claim)),
+    /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
+    async fn fetch(&self, piece: Piece, mut claim: Claim) -> Result<(Bytes, Claim), DomainError> {
+        let stored = piece.stored();
+        let wanted = if piece.is_masked() { &stored } else { &piece };
+        if stored.is_small() {
+            match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
+                Ok(slice) => return Ok((wanted.decrypt(slice)?, claim)),
                 // Older nodes don't know of slices.
                 Err(error) => {
-                    tracing::debug!(block = %entry.hash, %error, "fetching a whole block instead of a slice");
+                    tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
                 }
             }
-            claim = self.memory.downloads.claim(entry.len as usize).await?;
+            claim = self.memory.downloads.claim(piece.block_memory()).await?;
         }
-        let block = self.fetch_block(entry).await?;
-        Ok(hold(block.slice(from..to), claim))
+        let block = self.fetch_block(wanted.entry).await?;
+        Ok((block.slice(wanted.from..wanted.to), claim))
     }
 
     /// A block's plain bytes. Tries again when nodes are out of reach for a moment.
     async fn fetch_block(&self, entry: BlockEntry) -> Result<Bytes, DomainError> {
-        let mut tries = 0;
+        let (len, mut tries) = (entry.len as usize, 0);
         loop {
-            match self.rows.store.get_block(entry.hash, entry.len as usize).await.map_err(DomainError::from) {
-                Ok(plain) if plain.len() == entry.len as usize => return Ok(plain),
+            let fetched = match entry.key {
+                None => self.rows.store.get_block(entry.hash, len).await,
+                Some(key) => self.rows.store.get_decrypted(entry.hash, key, len).await,
+            };
+            match fetched.map_err(DomainError::from) {
+                Ok(plain) if plain.len() == len => return Ok(plain),
                 Ok(_) => {
                     let detail =
                         format!("block {} does not have the length recorded in its object", entry.hash);
@@ -120,11 +137,43 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
+    pub(super) fn whole(entry: BlockEntry) -> Self {
+        Self { entry, from: 0, to: entry.len as usize }
+    }
+
+    pub(crate) fn unmasked(&self, customer_key: Option<&CustomerKey>) -> Self {
+        Self { entry: unmasked(self.entry, customer_key), from: self.from, to: self.to }
+    }
+
+    fn is_masked(&self) -> bool {
+        self.entry.key.is_some_and(|key| key.is_masked())
+    }
+
+    /// The stored bytes that hold this piece, as a piece of a block without a key.
+    fn stored(&self) -> Self {
+        let Some(key) = self.entry.key else { return self.clone() };
+        let entry = BlockEntry { hash: self.entry.hash, len: key.stored_len() as u32, key: None };
+        let range = key.stored_range(&(self.from..self.to)).unwrap_or(0..key.stored_len());
+        Self { entry, from: range.start, to: range.end }
+    }
+
+    /// The bytes of this piece, from those of [`Piece::stored`].
+    fn decrypt(&self, stored: Bytes) -> Result<Bytes, DomainError> {
+        let Some(key) = self.entry.key else { return Ok(stored) };
+        let range = self.from..self.to;
+        let plain = if key.stored_range(&range).is_some() {
+            key.decrypt_range(&stored, &range)
+        } else {
+            key.decrypt(&stored, self.entry.len as usize).map(|plain| plain.slice(range))
+        };
+        plain.map_err(|error| undecryptable(&self.entry, error))
+    }
+
     pub(crate) fn is_whole(&self) -> bool {
         self.from == 0 && self.to == self.entry.len as usize
     }
 
-    /// Whether it is worth a slice instead of the whole block.
+    /// Whether a [`Piece::stored`] is worth a slice instead of the whole block.
     fn is_small(&self) -> bool {
         let (len, range) = (self.entry.len as usize, self.from..self.to);
         2 * range.len() <= len && slice::exists(len, &range)
@@ -132,7 +181,12 @@ impl Piece {
 
     /// Bytes that fetching it takes.
     pub(crate) fn memory(&self) -> usize {
-        if self.is_small() { slice::max_size(&(self.from..self.to)) } else { self.entry.len as usize }
+        let stored = self.stored();
+        if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
+    }
+
+    fn block_memory(&self) -> usize {
+        self.entry.stored_len().max(self.entry.len as usize)
     }
 }
 
@@ -149,7 +203,7 @@ impl Plan {
             range: range.clone(),
         };
         match data {
-            ObjectData::Inline(_) => plan(&[], 0, 0, 0),
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => plan(&[], 0, 0, 0),
             ObjectData::Blocks(blocks) => plan(blocks, 0, 0, 0),
             ObjectData::Manifest { chunk_offsets, first } => {
                 let chunks = chunk_offsets.len() as u32;
@@ -236,6 +290,7 @@ struct Download {
     /// A piece whose block was not begun for want of memory.
     held: Option<Piece>,
     prefetched: Option<Fetch>,
+    customer_key: Option<CustomerKey>,
 }
 
 impl Download {
@@ -252,7 +307,9 @@ impl Download {
     async fn fill(&mut self) -> Result<(), DomainError> {
         while self.ahead.len() < GET_BLOCKS_AHEAD {
             let Some(piece) = self.next_piece().await? else { return Ok(()) };
-            if let Some(fetch) = self.prefetched.take().filter(|f| f.piece == piece) {
+            let customer_key = self.customer_key.as_ref();
+            let piece = piece.unmasked(customer_key);
+            if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
                 self.ahead.push_back(fetch);
                 continue;
             }
@@ -273,30 +330,33 @@ impl Download {
     async fn next(&mut self) -> Result<Option<Bytes>, DomainError> {
         self.fill().await?;
         let Some(fetch) = self.ahead.pop_front() else { return Ok(None) };
-        fetch.wait().await.map(Some)
+        fetch.wait(self.customer_key.as_ref()).await.map(Some)
     }
 }
 
-/// The bytes of `range`. After an error the stream ends.
+/// The bytes of `range`. `customer_key` must have been verified. After an error the stream ends.
 pub(crate) fn read(
     blocks: Arc<Blocks>,
     version: VersionId,
     data: &ObjectData,
     range: Range<u64>,
+    customer_key: Option<CustomerKey>,
     prefetched: Option<Fetch>,
 ) -> BoxStream<'static, Result<Bytes, DomainError>> {
     if range.is_empty() {
         return stream::empty().boxed();
     }
-    if let ObjectData::Inline(bytes) = data {
-        let range = range.start as usize..(range.end as usize).min(bytes.len());
-        let piece = bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
-            detail: format!("version {version} is shorter than its recorded size"),
+    if let Some(bytes) = inline_bytes(data, customer_key.as_ref()).transpose() {
+        let piece = bytes.and_then(|bytes| {
+            let range = range.start as usize..(range.end as usize).min(bytes.len());
+            bytes.get(range).map(Bytes::copy_from_slice).ok_or_else(|| DomainError::Damaged {
+                detail: format!("version {version} is shorter than its recorded size"),
+            })
         });
         return stream::once(async move { piece }).boxed();
     }
     let plan = Plan::new(version, data, range);
-    let download = Download { blocks, plan, ahead: VecDeque::new(), held: None, prefetched };
+    let download = Download { blocks, plan, ahead: VecDeque::new(), held: None, prefetched, customer_key };
     stream::unfold(Some(download), |download| async move {
         let mut download = download?;
         match download.next().await {

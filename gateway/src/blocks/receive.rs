@@ -1,9 +1,9 @@
 //! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its
 //! row.
 //!
-//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more if
-//! the block compresses. Hashing and compression run in the blocking pool, digests in a separate task. Memory for the buffer
-//! and its compressed form is claimed before a block is started. Bodies known to be small have their own budget, so they never
+//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more each if
+//! the block is compressed or encrypted. That and hashing run in the blocking pool, digests in a separate task. Memory for the buffer
+//! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
 //! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
 //! Each block takes one round trip, and [`PUT_BLOCKS_IN_FLIGHT`] are sent concurrently while the body arrives, so the upload
@@ -29,11 +29,12 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hayloft_common::block;
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
-use hayloft_common::schema::{BlockEntry, BlockOwner, BlockRefRow};
+use hayloft_common::schema::{BlockEntry, BlockOwner, BlockRefRow, ObjectData};
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
 use hayloft_proto::message::table::RowBytes;
 use std::pin::pin;
@@ -43,7 +44,8 @@ use tokio::time::Instant;
 
 /// Where the bytes of a body went.
 pub(crate) enum Content {
-    Inline(Vec<u8>),
+    /// In the row, in the form that is stored there.
+    Inline(ObjectData),
     Blocks(Referred),
     /// In one block that is not sent yet: see [`Target::whole`].
     Whole(Sealed),
@@ -184,6 +186,7 @@ async fn while_sending<T>(sends: &mut Sends, work: impl Future<Output = T>) -> R
 struct Receiver<'a> {
     blocks: &'a Arc<Blocks>,
     target: &'a Target,
+    customer_key: Option<&'a CustomerKey>,
     sends: Sends,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
@@ -207,6 +210,7 @@ pub(crate) async fn receive(
     let mut receiver = Receiver {
         blocks,
         target,
+        customer_key: checks.customer_key.as_ref(),
         sends: Sends::default(),
         digests: None,
         entries: Vec::new(),
@@ -317,12 +321,15 @@ impl<'a> Receiver<'a> {
     /// Claims memory for the next block. `left`: bytes still to come, if known.
     async fn begin(&mut self, left: Option<u64>) -> Result<Filling<'a>, DomainError> {
         let config = &self.blocks.config;
-        let plain = left.map_or(config.block_size, |left| left.clamp(1, config.block_size as u64) as usize);
+        let encrypts = self.blocks.encrypts(self.customer_key);
+        let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
+        let plain = left.map_or(most, |left| left.clamp(1, most as u64) as usize);
         let memory = match left {
             Some(left) if left <= config.inline_max as u64 => &self.blocks.memory.small,
             _ => &self.blocks.memory.uploads,
         };
-        let claim = memory.claim(2 * plain);
+        let claim =
+            memory.claim(plain + if encrypts { encrypted_len(plain) + block::OVERHEAD } else { plain });
         let claim = while_sending(&mut self.sends, claim).await??;
         let capacity = plain + block::OVERHEAD;
         // Without a known length most bodies are small: let it grow.
@@ -343,7 +350,7 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Hashes and seals a block.
+    /// Gives a block its stored form and its name.
     async fn seal(&mut self, filling: Filling<'_>, is_last: bool) -> Result<Sealed, DomainError> {
         let Filling { envelope, mut claim, .. } = filling;
         let len = envelope.len() - block::OVERHEAD;
@@ -357,24 +364,30 @@ impl<'a> Receiver<'a> {
             .get_or_insert_with(|| DigestTask::start(self.blocks, Digesting::new(self.target.algorithm)));
         while_sending(&mut self.sends, digests.push(plain.clone(), is_last)).await??;
         let level = self.blocks.config.compression;
+        // The cluster may have become encrypted since the block was begun. The commit replaces blocks that are stored plain.
+        let encrypts = self.blocks.encrypts(self.customer_key) && len <= MAX_PLAIN_BLOCK;
+        let secret = encrypts.then(|| self.blocks.new_secret(self.entries.len(), self.customer_key));
         let seal = move || {
-            let hash = Hash::of(&plain);
-            let packed = level.and_then(|level| block::compressed(&plain, level));
-            (hash, packed)
+            if let Some(secret) = secret {
+                let Sealed { entry, envelope } = secret.encrypt(&plain, level);
+                return (entry, Some(envelope));
+            }
+            let entry = BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None };
+            (entry, level.and_then(|level| block::compressed(&plain, level)))
         };
-        let (hash, packed) = if len <= IN_LINE_BYTES {
+        let (entry, packed) = if len <= IN_LINE_BYTES {
             seal()
         } else {
             while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(seal)).await??
         };
         let envelope = match packed {
-            Some(packed) => match claim.split(packed.len()) {
-                Some(part) => hold(packed, part),
-                None => packed,
-            },
+            Some(packed) => {
+                let part = claim.split(packed.len());
+                hold(packed, part.unwrap_or(claim))
+            }
             None => raw,
         };
-        Ok(Sealed { entry: BlockEntry { hash, len: len as u32, key: None }, envelope })
+        Ok(Sealed { entry, envelope })
     }
 
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
@@ -400,7 +413,10 @@ impl<'a> Receiver<'a> {
             envelope.drain(..block::OVERHEAD);
             let mut digesting = Digesting::new(self.target.algorithm);
             digesting.update(&envelope);
-            return Ok((digesting.finish(), Content::Inline(envelope)));
+            return Ok((
+                digesting.finish(),
+                Content::Inline(self.blocks.inline(envelope, self.customer_key)),
+            ));
         }
         // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await
@@ -460,7 +476,7 @@ impl Blocks {
     /// Renews the references of a version that is not committed yet; they are fresh since `since`. Answers since when
     /// they are fresh now; `None` if it failed for once and should be tried again soon. Fails when they are too old to
     /// go on with.
-    async fn renew(
+    pub(super) async fn renew(
         &self,
         version: VersionId,
         owner: &BlockOwner,

@@ -79,11 +79,11 @@ impl Blocks {
             batches.into_iter().map(|(place, batch)| self.rows.store.refer_blocks(place, batch)).collect();
         let missing: Vec<Vec<Hash>> = all(calls).await?;
         for hash in missing.into_iter().flatten() {
-            let max = blocks.iter().find(|b| b.hash == hash).map_or(0, |b| b.len as usize);
-            let plain = self.rows.store.get_block(hash, max).await?;
+            let entry = blocks.iter().find(|b| b.hash == hash);
+            let stored = self.rows.store.get_block(hash, entry.map_or(0, BlockEntry::stored_len)).await?;
             // One copy somewhere is not a write quorum: it is stored again before anything relies on it.
-            let level = self.config.compression;
-            let envelope = self.rows.env.run_blocking(move || block::seal(&plain, level)).await;
+            let level = self.config.compression.filter(|_| entry.is_some_and(|entry| entry.key.is_none()));
+            let envelope = self.rows.env.run_blocking(move || block::seal(&stored, level)).await;
             let envelope = envelope.map_err(|e| StoreError::Unavailable(e.to_string()))?;
             let row = BlockRefRow { block: hash, version, created_ms, owner: owner.clone(), deleted: false };
             self.rows.store.put_block(hash, row_bytes(&row), envelope).await?;
@@ -108,7 +108,7 @@ impl Blocks {
             })
             .map(|row| row_bytes(&row))
             .collect();
-        // A frame holds some ten chunks of 36 KiB with ease.
+        // A frame holds some ten chunks with ease: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
         let place = place_of(&version.0);
         let write = |batch| self.rows.store.write_rows(place, WriteMode::Put, batch);

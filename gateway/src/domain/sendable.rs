@@ -35,7 +35,7 @@ fn every_operation_is_send<'a>(
     check(gateway.objects.list_uploads(bucket, ListUploads::default()));
     check(gateway.objects.create_upload(create));
     check(gateway.objects.put_part(upload.clone(), 1, BodyChecks::default(), bodies.1));
-    check(gateway.objects.copy_part(upload.clone(), 1, head, None::<Range<u64>>));
+    check(gateway.objects.copy_part(upload.clone(), 1, head, None::<Range<u64>>, None));
     check(gateway.objects.list_parts(upload, 0, 1));
     check(gateway.objects.complete_upload(complete));
     check(gateway.objects.abort_upload(upload));

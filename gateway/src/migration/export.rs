@@ -189,7 +189,8 @@ impl Export<'_> {
         }
         let (mut work, mut in_a_row) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
         while let Some((object, outcome)) = work.next().await {
-            in_a_row = if outcome.is_ok() { 0 } else { in_a_row + 1 };
+            let is_store_well = matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing));
+            in_a_row = if is_store_well { 0 } else { in_a_row + 1 };
             match outcome {
                 Ok(Outcome::Different { bytes }) => {
                     done.copied += 1;
@@ -225,6 +226,8 @@ impl Export<'_> {
                 return Ok(Outcome::Same);
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
+            // The gateway does not have the key of an SSE-C object. A dry run must report that too.
+            head.verified_key()?;
             if theirs.is_some()
                 && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.metadata()).is_some())
             {

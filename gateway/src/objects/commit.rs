@@ -16,8 +16,12 @@
 //! In two cases a version gets a new id and new block references before it is sent. References that are no longer fresh
 //! may be garbage collected at any moment (`common/docs/garbage-collection.md`, "References of uncommitted versions"). And without
 //! versioning, a node that stored an earlier attempt and then saw a newer row has begun to delete that id's references.
+//!
+//! A version also gets a new id if its plain blocks must be replaced by encrypted ones, for example because the cluster was encrypted
+//! during the upload. Under the old id, the references to the plain blocks would never be deleted.
 
 use super::displace::{id_written, is_in_place, kept_row};
+use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, read_object};
 use super::types::{PutDone, VersionName};
@@ -34,7 +38,7 @@ use crate::store::{Put, Wrote, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
-    BlockOwner, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry,
+    BlockOwner, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry,
     VersionExtension, place_of,
 };
 use hayloft_common::stamp::Stamp;
@@ -48,10 +52,12 @@ pub(crate) struct NewVersion {
     pub(crate) version: VersionId,
     pub(crate) metadata: ObjectMetadata,
     pub(crate) size: u64,
+    /// The commit conceals it if there is a `customer_key`.
     pub(crate) etag: String,
     pub(crate) checksum: Option<Checksum>,
     pub(crate) parts: Vec<PartEntry>,
     pub(crate) content: Content,
+    pub(crate) customer_key: Option<VerifiedKey>,
     pub(crate) versioning: VersioningMode,
     pub(crate) import: Option<Import>,
 }
@@ -83,6 +89,7 @@ struct Prepared<'a> {
     referred: Option<Referred>,
     versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
+    customer_key: Option<VerifiedKey>,
 }
 
 impl Prepared<'_> {
@@ -92,6 +99,21 @@ impl Prepared<'_> {
         let mut rows = vec![row_bytes(&object_row(self.bucket, self.key, stamp, state))];
         rows.extend(others);
         rows
+    }
+
+    /// Whether `stored` has the same content. With a customer key, each request conceals the ETag under a salt of its own.
+    fn has_content_of(&self, stored: &ObjectVersion) -> bool {
+        let theirs = self
+            .customer_key
+            .as_ref()
+            .zip(stored.detail.as_ref())
+            .and_then(|(ours, detail)| VerifiedKey::of(&detail.metadata, Some(&ours.key)).ok().flatten());
+        match (&self.customer_key, theirs) {
+            (Some(ours), Some(theirs)) => {
+                ours.reveal_etag(&self.version.etag) == theirs.reveal_etag(&stored.etag)
+            }
+            _ => self.version.etag == stored.etag,
+        }
     }
 }
 
@@ -104,51 +126,21 @@ impl Objects {
     #[tracing::instrument(level = "debug", name = "object insert", skip_all)]
     pub(crate) async fn commit(
         &self,
-        new: NewVersion,
-        write: Write,
+        mut new: NewVersion,
+        mut write: Write,
         fresh: impl Fn() -> VersionId + Send + Sync,
         others: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
     ) -> Result<PutDone, DomainError> {
-        let NewVersion {
-            bucket,
-            key,
-            version,
-            mut metadata,
-            size,
-            etag,
-            checksum,
-            parts,
-            content,
-            versioning,
-            import,
-        } = new;
-        let (data, referred, whole) = match content {
-            Content::Inline(bytes) => (ObjectData::Inline(bytes), None, None),
-            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
-            Content::Whole(sealed) => (data_of(vec![sealed.entry]), None, Some(sealed)),
+        let (bucket, key) = (new.bucket.clone(), std::mem::take(&mut new.key));
+        let (checksum, encryption) = (new.checksum.clone(), self.encryption_of_new(&new.metadata));
+        let (mut prepared, whole) = self.prepare(&bucket, &key, new);
+        let done = move |version: ObjectVersion| {
+            let ObjectVersion { id, etag, modified_ms, size, .. } = version;
+            PutDone { version: VersionName::of(id), etag, checksum, modified_ms, size, encryption }
         };
-        let (etag, modified_ms, guard) = match import {
-            Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
-            None => (etag, self.rows.env.wall_millis(), None),
-        };
-        let stored = checksums::store_in_object(checksum.as_ref(), &mut metadata);
-        let detail = ObjectDetail { metadata, checksum: stored, parts, data, sealed: None };
-        let version = ObjectVersion {
-            id: version,
-            modified_ms,
-            size,
-            etag: etag.clone(),
-            checksum: detail.checksum.as_ref().map(|c| (c.algorithm, c.kind)),
-            detail: Some(Box::new(detail)),
-            extension: VersionExtension::default(),
-        };
-        let owner = owner(&bucket, &key);
-        let (bucket, key) = (&*bucket, &*key);
-        let mut prepared = Prepared { bucket, key, owner, version, referred, versioning, guard };
-        let mut write = write;
         if let Some(sealed) = whole {
             if self.commit_whole(&prepared, &mut write, &sealed, &others).await? {
-                return Ok(PutDone { version: VersionName::Null, etag, checksum, modified_ms, size });
+                return Ok(done(prepared.version));
             }
             prepared.referred =
                 Some(self.blocks.store_sealed(prepared.version.id, &prepared.owner, sealed).await?);
@@ -168,7 +160,43 @@ impl Objects {
                 }
             }
         }
-        Ok(PutDone { version: VersionName::of(prepared.version.id), etag, checksum, modified_ms, size })
+        Ok(done(prepared.version))
+    }
+
+    /// Builds the stored form of a version. Also returns its only block, if that has not been sent yet.
+    fn prepare<'a>(
+        &self,
+        bucket: &'a Bucket,
+        key: &'a str,
+        new: NewVersion,
+    ) -> (Prepared<'a>, Option<Sealed>) {
+        let NewVersion { mut metadata, etag, parts, customer_key, versioning, .. } = new;
+        let (data, referred, whole) = match new.content {
+            Content::Inline(data) => (data, None, None),
+            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
+            Content::Whole(sealed) => (data_of(vec![sealed.entry]), None, Some(sealed)),
+        };
+        let (etag, modified_ms, guard) = match new.import {
+            Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
+            None => (etag, self.rows.env.wall_millis(), None),
+        };
+        let etag = match &customer_key {
+            Some(customer_key) => customer_key.conceal_etag(&etag),
+            None => etag,
+        };
+        let stored = checksums::store_in_object(new.checksum.as_ref(), &mut metadata);
+        let detail = ObjectDetail { metadata, checksum: stored, parts, data, sealed: None };
+        let version = ObjectVersion {
+            id: new.version,
+            modified_ms,
+            size: new.size,
+            etag,
+            checksum: detail.checksum.as_ref().map(|c| (c.algorithm, c.kind)),
+            detail: Some(Box::new(detail)),
+            extension: VersionExtension::default(),
+        };
+        let owner = owner(bucket, key);
+        (Prepared { bucket, key, owner, version, referred, versioning, guard, customer_key }, whole)
     }
 
     /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
@@ -181,6 +209,9 @@ impl Objects {
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<bool, DomainError> {
         let Write::Plain(floor) = write else { return Ok(false) };
+        if self.blocks.must_encrypt(&[*entry], None) {
+            return Ok(false);
+        }
         let stamp = self.rows.clock.above(*floor);
         let place = place_of(&read_object(prepared.bucket, prepared.key).partition_key);
         let reference = self.blocks.reference(prepared.version.id, &prepared.owner, entry.hash);
@@ -194,7 +225,7 @@ impl Objects {
     }
 
     /// Gives the version a new id and new block references if its id is spent (`burnt`) or its references are not
-    /// fresh.
+    /// fresh, and encrypts its blocks if they must not stay plain.
     async fn usable(
         &self,
         prepared: &mut Prepared<'_>,
@@ -205,6 +236,16 @@ impl Objects {
             prepared.version.id = fresh();
             if let Some(referred) = &mut prepared.referred {
                 Box::pin(self.blocks.adopt_again(prepared.version.id, &prepared.owner, referred)).await?;
+            }
+        }
+        if let Some(referred) = &mut prepared.referred
+            && self.blocks.must_encrypt(&referred.blocks, None)
+        {
+            let (old, new) = (prepared.version.id, fresh());
+            Box::pin(self.blocks.encrypt_uncommitted(old, new, &prepared.owner, referred)).await?;
+            prepared.version.id = new;
+            if let Some(detail) = &mut prepared.version.detail {
+                detail.data = data_of(referred.blocks.clone());
             }
         }
         Ok(())
@@ -268,8 +309,11 @@ impl Objects {
         // If no attempt was sent, an earlier request with the same idempotency token wrote the row. A request that
         // reuses the token with a different body is not a retry of it, and must not report success.
         let earlier = write.row().filter(|row| attempts.is_empty() && write.written() == Some(row.stamp));
-        if earlier.and_then(ObjectRow::live).is_some_and(|stored| stored.etag != prepared.version.etag) {
-            return Err(DomainError::Conflict);
+        if let Some(stored) = earlier.and_then(ObjectRow::live) {
+            if !prepared.has_content_of(stored) {
+                return Err(DomainError::Conflict);
+            }
+            prepared.version.etag.clone_from(&stored.etag);
         }
         prepared.version.id = id_written(write, attempts).unwrap_or(prepared.version.id);
         self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await

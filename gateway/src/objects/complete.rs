@@ -13,7 +13,9 @@
 //! 3. One transaction writes the object's row and closes the upload.
 //!
 //! Steps 1 and 3 take one round trip each. Step 2 takes none if all parts came through this gateway and no manifest is
-//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 36 bytes per block.
+//! needed. Otherwise it takes one, or two if a part has a manifest of its own. Memory use is 80 bytes per block.
+//!
+//! Parts that were stored before the cluster was encrypted are read and stored again before step 3 ([`super::commit`]).
 
 use super::commit::{NewVersion, Write};
 use super::import::Import;
@@ -60,7 +62,11 @@ fn completes(upload: UploadId, version: VersionId) -> bool {
 
 /// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
 /// the right checksum.
-fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<PutDone>, DomainError> {
+fn made_by(
+    objects: &Objects,
+    complete: &CompleteUpload,
+    row: Option<&ObjectRow>,
+) -> Result<Option<PutDone>, DomainError> {
     let upload = complete.target.upload;
     let says_so = |version: &ObjectVersion| {
         version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
@@ -79,6 +85,7 @@ fn made_by(complete: &CompleteUpload, row: Option<&ObjectRow>) -> Result<Option<
         checksum,
         modified_ms: version.modified_ms,
         size: version.size,
+        encryption: objects.encryption_of_stored(version),
     }))
 }
 
@@ -305,6 +312,8 @@ impl Objects {
             checksum: assembly.checksum,
             parts: assembly.entries,
             content: Content::Blocks(referred),
+            // The digests of the parts are concealed already.
+            customer_key: None,
             versioning,
             import,
         };
@@ -318,7 +327,7 @@ impl Objects {
     async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
         let target = &complete.target;
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
-        made_by(complete, object.as_ref())
+        made_by(self, complete, object.as_ref())
     }
 
     /// Answers a request to complete an upload that is already closed. It succeeds if an earlier request created the
@@ -338,7 +347,7 @@ impl Objects {
         // because success may only be reported for an object that is on a write quorum.
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
-        if let Some(done) = made_by(complete, object.as_ref())? {
+        if let Some(done) = made_by(self, complete, object.as_ref())? {
             return Ok(done);
         }
         match closed.and_then(|row| row.completed) {

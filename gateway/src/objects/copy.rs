@@ -3,22 +3,32 @@
 //! A copy takes two round trips, for the references and the row, or one if the data is inline. No blocks are
 //! transferred, unless the request asks for a checksum that cannot be derived from the source's. The gateway then reads
 //! the data once to compute it. The copy keeps the source's ETag and part sizes.
+//!
+//! A change of customer key masks the block keys and conceals the ETag anew. Only plain blocks that the destination needs encrypted
+//! are stored again.
 
 use super::Objects;
 use super::commit::NewVersion;
+use super::encryption::VerifiedKey;
 use super::row::{check_key, owner};
 use super::types::{CopyObject, ObjectHead, PutDone};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::blocks::digest::{DigestTask, Digesting, Digests, combine};
+use crate::blocks::encrypt::{inline_bytes, unmasked};
 use crate::blocks::read::{self, pieces};
 use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
+use crate::blocks::rewrite::Destination;
 use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
+use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockEntry, ChecksumKind, ObjectData};
+use hayloft_common::schema::{
+    BlockEntry, BlockOwner, ChecksumKind, ObjectData, ObjectMetadata, ObjectVersion,
+};
+use hayloft_common::stamp::Stamp;
 use std::ops::Range;
 
 /// The full-object checksum of a source, if it is stored or follows from the CRCs of the parts.
@@ -33,8 +43,15 @@ fn derived_checksum(source: &ObjectHead, algorithm: ChecksumAlgorithm) -> Option
     Some(Checksum { algorithm, kind: ChecksumKind::FullObject, value: combine(algorithm, &sums)? })
 }
 
+fn metadata_of(source: &ObjectHead, copy: &CopyObject) -> ObjectMetadata {
+    let mut metadata = copy.metadata.as_ref().unwrap_or(source.metadata()).clone();
+    metadata.clear_provenance();
+    metadata.set_encryption(copy.encryption.mode.as_ref());
+    metadata
+}
+
 impl Objects {
-    /// Copies a source opened with `head` or `open(..).head`.
+    /// Copies a source opened with `head` or `open(..).head`, and unlocked if it has a customer key.
     pub async fn copy(&self, source: &ObjectHead, copy: CopyObject) -> Result<PutDone, DomainError> {
         self.copy_if(source, copy, None::<Condition>).await
     }
@@ -46,15 +63,44 @@ impl Objects {
         copy: CopyObject,
         condition: Option<impl Into<Condition> + Send>,
     ) -> Result<PutDone, DomainError> {
+        source.verified_key()?;
+        let metadata = metadata_of(source, &copy);
+        let customer_key = VerifiedKey::of(&metadata, copy.encryption.customer_key.as_ref())?;
+        self.copy_as(source, copy, metadata, customer_key, condition.map(Into::into)).await
+    }
+
+    /// Copies a source that is not unlocked, and keeps its encryption mode. With a customer key, that one opens the copy too.
+    pub(super) async fn copy_with_same_encryption(
+        &self,
+        source: &ObjectHead,
+        mut copy: CopyObject,
+    ) -> Result<PutDone, DomainError> {
+        copy.encryption.mode = source.metadata().encryption();
+        let metadata = metadata_of(source, &copy);
+        self.copy_as(source, copy, metadata, None, None).await
+    }
+
+    /// Removes the source's customer key if it is unlocked, and applies `customer_key`.
+    async fn copy_as(
+        &self,
+        source: &ObjectHead,
+        copy: CopyObject,
+        metadata: ObjectMetadata,
+        customer_key: Option<VerifiedKey>,
+        condition: Option<Condition>,
+    ) -> Result<PutDone, DomainError> {
         check_key(&copy.key)?;
+        let etag =
+            if source.customer_key.is_some() { source.plain_etag()? } else { source.version.etag.clone() };
         let _reservation = self.admit_object(&copy.bucket, &copy.key, source.version.size).await?;
         let versioning = self.control.versioning_mode(copy.bucket.id()).await?;
         // Generated before the write begins, because the time in a version id must not be later than the write's
         // ballot.
         let version = self.new_version_in(versioning);
-        let condition = self.begin_if(&copy.bucket, &copy.key, condition.map(Into::into), versioning);
-        let (write, (content, checksum)) =
-            tokio::try_join!(condition, self.copy_content(source, &copy, version))?;
+        let condition = self.begin_if(&copy.bucket, &copy.key, condition, versioning);
+        let content =
+            self.copy_content(source, &copy, version, customer_key.as_ref().map(|verified| &verified.key));
+        let (write, (content, checksum)) = tokio::try_join!(condition, content)?;
         let from = source.detail()?;
         let algorithm = |sum: &Option<Checksum>| sum.as_ref().map(|sum| sum.algorithm);
         let mut parts = from.parts.clone();
@@ -64,18 +110,17 @@ impl Objects {
                 part.checksum = None;
             }
         }
-        let mut metadata = copy.metadata.unwrap_or_else(|| from.metadata.clone());
-        metadata.clear_provenance();
         let new = NewVersion {
             bucket: copy.bucket,
             key: copy.key,
             version,
             metadata,
             size: source.version.size,
-            etag: source.version.etag.clone(),
+            etag,
             checksum,
             parts,
             content,
+            customer_key,
             versioning,
             import: None,
         };
@@ -88,6 +133,7 @@ impl Objects {
         source: &ObjectHead,
         copy: &CopyObject,
         version: VersionId,
+        customer_key: Option<&CustomerKey>,
     ) -> Result<(Content, Option<Checksum>), DomainError> {
         let from = source.detail()?;
         let checksum = match copy.checksum {
@@ -97,15 +143,33 @@ impl Objects {
                 None => self.digest(source, 0..source.version.size, Some(algorithm)).await?.checksum,
             },
         };
-        let content = match &from.data {
-            ObjectData::Inline(bytes) => Content::Inline(bytes.clone()),
-            data => {
-                let blocks = self.all_blocks(source, data).await?;
-                let since = self.blocks.adopt(version, &owner(&copy.bucket, &copy.key), &blocks).await?;
-                Content::Blocks(Referred { blocks, since })
-            }
-        };
-        Ok((content, checksum))
+        let source_key = source.customer_key.as_ref();
+        if source_key.is_none() && matches!(from.data, ObjectData::InlineBlock { .. }) {
+            return Ok((Content::Inline(from.data.clone()), checksum));
+        }
+        if let Some(bytes) = inline_bytes(&from.data, source_key)? {
+            return Ok((Content::Inline(self.blocks.inline(bytes.into_owned(), customer_key)), checksum));
+        }
+        let mut blocks = self.all_blocks(source, &from.data).await?;
+        for block in &mut blocks {
+            *block = unmasked(*block, source_key);
+        }
+        let owner = owner(&copy.bucket, &copy.key);
+        let to = Destination { version, owner: &owner, customer_key };
+        Ok((Content::Blocks(self.blocks.adopt_encrypted(to, blocks).await?), checksum))
+    }
+
+    /// Gives `target` the blocks of `source`, with references and manifest rows. In an encrypted cluster, plain blocks are stored again,
+    /// encrypted. `target` must be an id that has no references yet. No customer key is needed, since such blocks are never plain.
+    pub(crate) async fn encrypt_version(
+        &self,
+        source: &ObjectVersion,
+        target: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<Referred, DomainError> {
+        let source = ObjectHead::new(source.clone(), Stamp::ZERO);
+        let blocks = self.all_blocks(&source, &source.detail()?.data).await?;
+        self.blocks.adopt_encrypted(Destination { version: target, owner, customer_key: None }, blocks).await
     }
 
     pub(super) async fn all_blocks(
@@ -115,9 +179,12 @@ impl Objects {
     ) -> Result<Vec<BlockEntry>, DomainError> {
         let all = match data {
             ObjectData::Manifest { chunk_offsets, .. } => {
-                return self.blocks.read_manifests(source.version.id, chunk_offsets.len() as u32).await;
+                return self
+                    .blocks
+                    .read_manifests(source.version.blocks_id(), chunk_offsets.len() as u32)
+                    .await;
             }
-            data => pieces(&self.blocks, source.version.id, data, 0..source.version.size).await?,
+            data => pieces(&self.blocks, source.version.blocks_id(), data, 0..source.version.size).await?,
         };
         Ok(all.into_iter().map(|piece| piece.entry).collect())
     }
@@ -127,7 +194,8 @@ impl Objects {
         source: &ObjectHead,
         range: Range<u64>,
     ) -> Result<BoxStream<'static, Result<Bytes, DomainError>>, DomainError> {
-        Ok(read::read(self.blocks.clone(), source.version.id, &source.detail()?.data, range, None))
+        let (version, customer_key) = (source.version.blocks_id(), source.customer_key.clone());
+        Ok(read::read(self.blocks.clone(), version, &source.detail()?.data, range, customer_key, None))
     }
 
     /// Reads a range of the source to compute its digests.

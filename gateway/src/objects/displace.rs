@@ -11,7 +11,9 @@ use crate::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::setting::number::NO_NULL;
-use hayloft_common::schema::{Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot};
+use hayloft_common::schema::{
+    Lock, ObjectData, ObjectDetail, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+};
 use hayloft_common::stamp::Stamp;
 use std::iter;
 
@@ -158,10 +160,10 @@ impl Objects {
         version: &ObjectVersion,
         id: VersionId,
     ) -> Result<ObjectVersion, DomainError> {
-        let source = ObjectHead { version: version.clone(), stamp: Stamp::ZERO, part: None };
+        let source = ObjectHead::new(version.clone(), Stamp::ZERO);
         let old = source.detail()?;
         let data = match &old.data {
-            ObjectData::Inline(bytes) => ObjectData::Inline(bytes.clone()),
+            ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => old.data.clone(),
             data => {
                 let blocks = self.all_blocks(&source, data).await?;
                 self.blocks.adopt(id, &owner(bucket, key), &blocks).await?;
@@ -169,6 +171,6 @@ impl Objects {
             }
         };
         let detail = Some(Box::new(ObjectDetail { data, ..old.clone() }));
-        Ok(ObjectVersion { id, detail, ..version.clone() })
+        Ok(ObjectVersion { id, detail, extension: VersionExtension::default(), ..version.clone() })
     }
 }

@@ -4,29 +4,12 @@
 //! key that this entry recognizes. Nothing else needs the key. [`crate::blocks`] does the encryption itself.
 
 use super::Objects;
-use super::types::ObjectHead;
+use super::types::{EncryptionStatus, ObjectHead};
 use crate::error::DomainError;
 use hayloft_common::capability::Capability;
 use hayloft_common::crypt::{CustomerKey, KeyCheck};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{Encryption, ObjectData, ObjectMetadata, ObjectVersion};
-
-/// The encryption that a request wants for the destination of a copy. The default is none.
-#[derive(Clone, Debug, Default)]
-pub struct RequestedEncryption {
-    pub mode: Option<Encryption>,
-    /// Required if, and only if, the mode is [`Encryption::Customer`].
-    pub customer_key: Option<CustomerKey>,
-}
-
-/// What a response reports about the encryption of an object or a part.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EncryptionStatus {
-    /// The mode that was requested when it was written.
-    pub mode: Option<Encryption>,
-    /// Whether storage nodes hold only its ciphertext, whatever the mode.
-    pub is_encrypted: bool,
-}
 
 /// A customer key that is known to be the one of an object or upload.
 #[derive(Clone)]

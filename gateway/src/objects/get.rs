@@ -43,13 +43,15 @@ impl OpenObject {
     }
 
     /// Streams the verified bytes of `range`, which is relative to the whole object and clamped to its size. The stream
-    /// ends with an error only if every replica of a block is missing, corrupt or unreachable.
+    /// ends with an error only if every replica of a block is missing, corrupt or unreachable, or if the object has a customer key and
+    /// [`ObjectHead::unlock`] was not called.
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, DomainError>> {
         let range = range.start..range.end.min(self.head.version.size);
         match (self.source, &self.head.version.detail) {
             (Source::External(reader), _) => reader(range),
             (Source::Stored { blocks, prefetched }, Some(detail)) => {
-                read::read(blocks, self.head.version.id, &detail.data, range, prefetched)
+                let version = self.head.version.blocks_id();
+                read::read(blocks, version, &detail.data, range, self.head.customer_key, prefetched)
             }
             (Source::Stored { .. }, None) => Box::pin(futures::stream::empty()),
         }
@@ -72,19 +74,21 @@ fn part_view(version: &ObjectVersion, number: u16) -> Result<PartView, DomainErr
     Err(DomainError::NoSuchPart { number })
 }
 
-pub(super) fn head_of(
-    row: Option<ObjectRow>,
-    key: &str,
-    part: Option<u16>,
-) -> Result<ObjectHead, DomainError> {
-    let missing = || DomainError::NoSuchKey { key: key.to_owned() };
-    let row = row.ok_or_else(missing)?;
-    let ObjectState::Live(version) = row.state else { return Err(missing()) };
-    let part = part.map(|number| part_view(&version, number)).transpose()?;
-    Ok(ObjectHead { version: *version, stamp: row.stamp, part })
-}
-
 impl Objects {
+    pub(super) fn head_of(
+        &self,
+        row: Option<ObjectRow>,
+        key: &str,
+        part: Option<u16>,
+    ) -> Result<ObjectHead, DomainError> {
+        let missing = || DomainError::NoSuchKey { key: key.to_owned() };
+        let row = row.ok_or_else(missing)?;
+        let ObjectState::Live(version) = row.state else { return Err(missing()) };
+        let part = part.map(|number| part_view(&version, number)).transpose()?;
+        let is_encrypted = self.encryption_of_stored(&version).is_encrypted;
+        Ok(ObjectHead { version: *version, stamp: row.stamp, part, is_encrypted, customer_key: None })
+    }
+
     /// As [`Objects::open_at`], for a caller that will read from the beginning to the end.
     pub async fn open(
         &self,
@@ -120,7 +124,7 @@ impl Objects {
         } else {
             Box::pin(self.rows.repaired(reading, asked, &replies)).await?
         };
-        let head = head_of(row, key, part)?;
+        let head = self.head_of(row, key, part)?;
         // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the
         // expected one.
         Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
@@ -149,6 +153,6 @@ impl Objects {
         part: Option<u16>,
     ) -> Result<ObjectHead, DomainError> {
         check_key(key)?;
-        head_of(self.row(Reading::of(&bucket.row), bucket, key).await?, key, part)
+        self.head_of(self.row(Reading::of(&bucket.row), bucket, key).await?, key, part)
     }
 }

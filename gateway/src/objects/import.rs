@@ -118,9 +118,16 @@ impl Objects {
     ) -> Result<(), DomainError> {
         let PutObject { bucket, key, metadata, checks } = put;
         check_key(&key)?;
-        let (id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
+        let (mut id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
         let _admitted = self.admit_object(&bucket, &key, size).await?;
-        let (data, referred) = self.receive_noncurrent(&bucket, &key, id, &checks, body).await?;
+        let (mut data, mut referred) = self.receive_noncurrent(&bucket, &key, id, &checks, body).await?;
+        if let Some(referred) = &mut referred
+            && self.blocks.must_encrypt(&referred.blocks, None)
+        {
+            let old = std::mem::replace(&mut id, self.id_at(at.position));
+            Box::pin(self.blocks.encrypt_uncommitted(old, id, &owner(&bucket, &key), referred)).await?;
+            data = data_of(referred.blocks.clone());
+        }
         let detail =
             Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
         let version = ObjectVersion {
@@ -156,7 +163,7 @@ impl Objects {
             algorithm: None,
         };
         match receive(&self.blocks, &target, checks, body).await?.content {
-            Content::Inline(bytes) => Ok((ObjectData::Inline(bytes), None)),
+            Content::Inline(data) => Ok((data, None)),
             Content::Blocks(referred) => Ok((data_of(referred.blocks.clone()), Some(referred))),
             Content::Whole(_) => Err(DomainError::Internal("a received block was not stored".into())),
         }

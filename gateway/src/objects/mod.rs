@@ -16,7 +16,7 @@ mod delete;
 mod delete_batch;
 mod delete_version;
 mod displace;
-pub(crate) mod encryption;
+mod encryption;
 mod expire;
 pub(crate) mod get;
 mod growth;

@@ -10,31 +10,34 @@
 //!   It is read first, at the cost of one more, if the client names no checksum algorithm and this gateway has not
 //!   cached the upload's.
 //! - A copy takes two if it covers the whole source and the source's MD5 is known. Otherwise the gateway reads the data
-//!   once to compute the part's MD5. Only blocks that straddle the ends of the range are stored again.
+//!   once to compute the part's MD5. Only blocks that straddle the ends of the range are stored again, and plain
+//!   blocks that the upload needs encrypted.
 //! - A listing takes one per 1,000 parts.
 
+use super::encryption::VerifiedKey;
 use super::known_parts::KnownPart;
 use super::list::upload_entry;
-use super::types::{ObjectHead, PartDone, PartInfo, PartListing, UploadRef};
+use super::types::{EncryptionStatus, ObjectHead, PartDone, PartInfo, PartListing, UploadRef};
 use super::uploads::OpenUpload;
 use super::{Objects, checksums};
-use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRequest, Expected};
+use crate::blocks::body::{Body, BodyChecks, ChecksumRequest, Expected};
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
-use crate::blocks::read::{Piece, pieces};
+use crate::blocks::encrypt::inline_bytes;
+use crate::blocks::read::pieces;
 use crate::blocks::receive::{Content, Target, receive};
 use crate::blocks::references::Referred;
+use crate::blocks::rewrite::Destination;
 use crate::error::DomainError;
 use crate::rows::moment::Moment;
 use crate::rows::read::Reading;
 use crate::store::{Wrote, row_bytes};
 use bytes::Bytes;
 use futures::future::{Either, select};
-use futures::stream::{self, StreamExt as _};
+use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MANIFEST_CHUNK, MAX_LIST_PAGE, MAX_PARTS, MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ChecksumKind, ObjectData, PartRow, PartState, PartVersion, UploadRow, place_of,
-    sort_key,
+    BlockEntry, BlockOwner, ChecksumKind, PartRow, PartState, PartVersion, UploadRow, place_of, sort_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::WriteMode;
@@ -51,6 +54,12 @@ struct NewPart {
     md5: [u8; 16],
     checksum: Option<Checksum>,
     referred: Referred,
+    encryption: EncryptionStatus,
+}
+
+/// What a part's row holds in place of its MD5.
+fn stored_md5(md5: [u8; 16], customer_key: Option<&VerifiedKey>) -> [u8; 16] {
+    customer_key.map_or(md5, |key| key.conceal_md5(&md5))
 }
 
 fn part_number(number: u32) -> Result<u16, DomainError> {
@@ -131,18 +140,22 @@ impl Objects {
         };
         let look = async {
             let open = self.open_upload(&upload).await?;
-            wanted(open.checksum, named)
+            wanted(open.checksum, named)?;
+            let verified = VerifiedKey::of(&open.metadata, checks.customer_key.as_ref())?;
+            Ok::<_, DomainError>((open, verified))
         };
-        let (received, _) = tokio::try_join!(receive(&self.blocks, &target, &checks, body), look)?;
+        let (received, (open, verified)) =
+            tokio::try_join!(receive(&self.blocks, &target, &checks, body), look)?;
         if checks.length.is_none() {
             _reservation = self.admit_part(&upload, number, received.size).await?;
         }
         let part = NewPart {
             id: target.version,
             size: received.size,
-            md5: received.digests.md5,
+            md5: stored_md5(received.digests.md5, verified.as_ref()),
             checksum: received.digests.checksum,
             referred: self.referred(&target, received.content).await?,
+            encryption: self.encryption_of_new(&open.metadata),
         };
         self.commit_part(&upload, number, part).await
     }
@@ -172,6 +185,11 @@ impl Objects {
                 part.id = self.new_version();
                 self.blocks.adopt_again(part.id, &part_owner(upload, number), &mut part.referred).await?;
             }
+            if self.blocks.must_encrypt(&part.referred.blocks, None) {
+                let (old, owner) = (part.id, part_owner(upload, number));
+                part.id = self.new_version();
+                Box::pin(self.blocks.encrypt_uncommitted(old, part.id, &owner, &mut part.referred)).await?;
+            }
             let blocks = &part.referred.blocks;
             let in_row = blocks.len() <= MAX_ROW_BLOCKS;
             let chunks = blocks.chunks(MANIFEST_CHUNK).len() as u32;
@@ -198,22 +216,26 @@ impl Objects {
                 Wrote::Done => {
                     let known = KnownPart { id: part.id, blocks: part.referred.blocks.into() };
                     self.parts.put(upload.upload, number, known);
-                    let etag = hex::encode(part.md5);
-                    return Ok(PartDone { etag, checksum: part.checksum, modified_ms, size: part.size });
+                    let (etag, checksum, encryption) =
+                        (hex::encode(part.md5), part.checksum, part.encryption);
+                    return Ok(PartDone { etag, checksum, modified_ms, size: part.size, encryption });
                 }
                 Wrote::Outdated(newest) => attempts.retry_above(newest).await?,
             }
         }
     }
 
-    /// Creates a part from a range of an existing object, or from all of it if `range` is `None`.
+    /// Creates a part from a range of an existing object, or from all of it if `range` is `None`. The source must be unlocked
+    /// if it has a customer key. `customer_key` is the upload's.
     pub async fn copy_part(
         &self,
         upload: UploadRef,
         number: u32,
         source: &ObjectHead,
         range: Option<Range<u64>>,
+        customer_key: Option<&CustomerKey>,
     ) -> Result<PartDone, DomainError> {
+        let source_etag = source.plain_etag()?;
         let number = part_number(number)?;
         let total = source.version.size;
         let range = range.unwrap_or(0..total);
@@ -227,17 +249,13 @@ impl Objects {
         }
         let _reservation = self.admit_part(&upload, number, size).await?;
         let open: OpenUpload = self.open_upload(&upload).await?;
+        let verified = VerifiedKey::of(&open.metadata, customer_key)?;
         let algorithm = open.checksum.map(|(algorithm, _)| algorithm);
         let (id, owner) = (self.new_version(), part_owner(&upload, number));
-        let store = async {
-            let referred = self.copy_blocks(id, &owner, source, range.clone()).await?;
-            if referred.blocks.len() > MAX_ROW_BLOCKS {
-                self.blocks.write_manifest(id, &referred.blocks).await?;
-            }
-            Ok::<_, DomainError>(referred)
-        };
+        let store =
+            self.copy_blocks(Destination { version: id, owner: &owner, customer_key }, source, range.clone());
         let digest = async {
-            match known_digests(source, &range, algorithm) {
+            match known_digests(source, &source_etag, &range, algorithm) {
                 Some(digests) => Ok(digests),
                 None => self.digest(source, range.clone(), algorithm).await.map(|d| (d.md5, d.checksum)),
             }
@@ -251,63 +269,27 @@ impl Objects {
             }
             Either::Right((digests, store)) => (store.await?, digests?),
         };
-        self.commit_part(&upload, number, NewPart { id, size, md5, checksum, referred }).await
+        let (md5, encryption) = (stored_md5(md5, verified.as_ref()), self.encryption_of_new(&open.metadata));
+        self.commit_part(&upload, number, NewPart { id, size, md5, checksum, referred, encryption }).await
     }
 
-    /// Gives `version` the bytes of a range. Whole blocks only get references; partial blocks and inline data are
-    /// stored as new blocks.
+    /// Gives a part the bytes of a range. Whole blocks only get references; partial blocks and inline data are stored as new blocks.
     async fn copy_blocks(
         &self,
-        version: VersionId,
-        owner: &BlockOwner,
+        to: Destination<'_>,
         source: &ObjectHead,
         range: Range<u64>,
     ) -> Result<Referred, DomainError> {
-        let data = &source.detail()?.data;
-        if let ObjectData::Inline(bytes) = data {
+        let (data, source_key) = (&source.detail()?.data, source.customer_key.as_ref());
+        if let Some(bytes) = inline_bytes(data, source_key)? {
             let bytes = bytes.get(range.start as usize..range.end as usize).unwrap_or_default();
-            let bytes = Bytes::copy_from_slice(bytes);
-            return self.store_piece(version, owner, stream::iter([Ok(bytes)]).boxed()).await;
+            return self.blocks.adopt_bytes(to, Bytes::copy_from_slice(bytes)).await;
         }
-        let all = pieces(&self.blocks, source.version.id, data, range.clone()).await?;
-        let whole: Vec<BlockEntry> = all.iter().filter(|p| p.is_whole()).map(|p| p.entry).collect();
-        let mut at = range.start;
-        let mut blocks = Vec::with_capacity(all.len());
-        let refer = self.blocks.refer(version, owner, &whole);
-        let edges = async {
-            let mut since = Moment::now(&self.rows.env);
-            for piece in &all {
-                let Piece { entry, from, to } = piece;
-                let len = (to - from) as u64;
-                if piece.is_whole() {
-                    blocks.push(*entry);
-                } else {
-                    let bytes = self.read_source(source, at..at + len)?;
-                    let bytes = bytes.map(|piece| {
-                        piece.map_err(|e| BodyError { fault: BodyFault::Incomplete, reason: e.to_string() })
-                    });
-                    let piece = self.store_piece(version, owner, bytes.boxed()).await?;
-                    since = since.min(piece.since);
-                    blocks.extend(piece.blocks);
-                }
-                at += len;
-            }
-            Ok(since)
-        };
-        let (whole, edges) = tokio::try_join!(refer, edges)?;
-        Ok(Referred { blocks, since: whole.min(edges) })
-    }
-
-    /// Stores a fragment of a block, or inline data, as new blocks.
-    async fn store_piece(
-        &self,
-        version: VersionId,
-        owner: &BlockOwner,
-        bytes: Body,
-    ) -> Result<Referred, DomainError> {
-        let target = Target { version, owner: owner.clone(), inline_max: 0, whole: false, algorithm: None };
-        let received = receive(&self.blocks, &target, &BodyChecks::default(), bytes).await?;
-        self.referred(&target, received.content).await
+        let mut all = pieces(&self.blocks, source.version.blocks_id(), data, range).await?;
+        for piece in &mut all {
+            *piece = piece.unmasked(source_key);
+        }
+        self.blocks.adopt_pieces(to, &all).await
     }
 
     /// Lists up to `max` parts (at most 1,000) whose numbers are greater than `after`.
@@ -367,9 +349,10 @@ impl Objects {
 }
 
 /// The digests of a range, if they are available without reading the data. That requires the whole of an object from a
-/// single PUT, whose ETag is the MD5 of its bytes.
+/// single PUT, whose ETag is the MD5 of its bytes. `plain_etag` is that ETag without the concealment of a customer key.
 fn known_digests(
     source: &ObjectHead,
+    plain_etag: &str,
     range: &Range<u64>,
     algorithm: Option<ChecksumAlgorithm>,
 ) -> Option<([u8; 16], Option<Checksum>)> {
@@ -377,7 +360,7 @@ fn known_digests(
         return None;
     }
     let mut md5 = [0; 16];
-    hex::decode_to_slice(&source.version.etag, &mut md5).ok()?;
+    hex::decode_to_slice(plain_etag, &mut md5).ok()?;
     let checksum = match algorithm {
         None => None,
         Some(algorithm) => Some(

@@ -12,6 +12,7 @@
 
 use super::Objects;
 use super::commit::{NewVersion, Write};
+use super::encryption::VerifiedKey;
 use super::import::Import;
 use super::row::{check_key, owner};
 use super::types::{PutDone, PutObject};
@@ -50,6 +51,7 @@ impl Objects {
         body: Body,
     ) -> Result<PutDone, DomainError> {
         check_key(&put.key)?;
+        let customer_key = VerifiedKey::of(&put.metadata, put.checks.customer_key.as_ref())?;
         let settings = self.control.settings(put.bucket.id()).await?;
         let versioning = settings.versioning_mode()?;
         let announced = put.checks.length;
@@ -91,11 +93,8 @@ impl Objects {
         // A body may take hours to arrive. If versioning was enabled meanwhile, the object that it replaces must be
         // preserved.
         let settings = self.control.settings(put.bucket.id()).await?;
-        let versioning = if settings.versioning_mode()? == VersioningMode::Enabled {
-            VersioningMode::Enabled
-        } else {
-            versioning
-        };
+        let is_enabled = settings.versioning_mode()? == VersioningMode::Enabled;
+        let versioning = if is_enabled { VersioningMode::Enabled } else { versioning };
         let write = match write {
             None if goes_on_top && settings.has_no_null() => Write::OnTop,
             None => self.begin_if(&put.bucket, &put.key, None, versioning).await?.into(),
@@ -111,6 +110,7 @@ impl Objects {
             checksum: received.digests.checksum,
             parts: Vec::new(),
             content: received.content,
+            customer_key,
             versioning,
             import,
         };

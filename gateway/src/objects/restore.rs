@@ -1,11 +1,12 @@
 //! Point-in-time restore: returning objects to the state that they had at a given time.
 //!
-//! Each object is restored as a new version that refers to the same blocks. No data is transferred and no existing
-//! version changes, so a restore can itself be undone.
+//! Each object is restored as a new version that refers to the same blocks, and keeps its encryption mode. No data is transferred,
+//! except plain blocks in an encrypted cluster. No existing version changes, so a restore can itself be undone.
 
 use super::Objects;
 use super::types::{
-    CopyObject, ListVersions, Listed, ObjectHead, Restore, Restored, VersionEntry, VersionName, VersionStart,
+    CopyObject, ListVersions, Listed, ObjectHead, RequestedEncryption, Restore, Restored, VersionEntry,
+    VersionName, VersionStart,
 };
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
@@ -187,8 +188,9 @@ impl Objects {
             return Ok(Outcome::Unchanged);
         }
         if !dry_run {
-            let bucket = bucket.clone();
-            self.copy(&source, CopyObject { bucket, key, metadata: Some(metadata), checksum: None }).await?;
+            let (bucket, encryption) = (bucket.clone(), RequestedEncryption::default());
+            let copy = CopyObject { bucket, key, metadata: Some(metadata), checksum: None, encryption };
+            self.copy_with_same_encryption(&source, copy).await?;
         }
         Ok(Outcome::Restored)
     }

@@ -2,7 +2,6 @@
 //! layer translates.
 
 use super::checksums;
-use super::encryption::{EncryptionStatus, RequestedEncryption};
 use crate::blocks::body::BodyChecks;
 use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::control::types::Bucket;
@@ -10,7 +9,9 @@ use crate::error::DomainError;
 use crate::rows::precondition::Condition;
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::{UploadId, VersionId};
-use hayloft_common::schema::{ChecksumKind, Initiator, ObjectDetail, ObjectMetadata, ObjectVersion};
+use hayloft_common::schema::{
+    ChecksumKind, Encryption, Initiator, ObjectDetail, ObjectMetadata, ObjectVersion,
+};
 use hayloft_common::stamp::Stamp;
 use std::fmt;
 use std::str::FromStr;
@@ -59,6 +60,23 @@ impl FromStr for VersionName {
             _ => Err(DomainError::InvalidArgument { reason: "Invalid version id specified".into() }),
         }
     }
+}
+
+/// The encryption that a request wants for the destination of a copy. The default is none.
+#[derive(Clone, Debug, Default)]
+pub struct RequestedEncryption {
+    pub mode: Option<Encryption>,
+    /// Required if, and only if, the mode is [`Encryption::Customer`].
+    pub customer_key: Option<CustomerKey>,
+}
+
+/// What a response reports about the encryption of an object or a part.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EncryptionStatus {
+    /// The mode that was requested when it was written.
+    pub mode: Option<Encryption>,
+    /// Whether storage nodes hold only its ciphertext, whatever the mode.
+    pub is_encrypted: bool,
 }
 
 /// The result of writing an object.

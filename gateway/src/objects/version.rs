@@ -5,7 +5,7 @@
 //! has just deleted.
 
 use super::Objects;
-use super::get::{OpenObject, head_of};
+use super::get::OpenObject;
 use super::row::{check_key, object_row, read_object};
 use super::types::{ObjectHead, VersionName};
 use crate::control::types::Bucket;
@@ -160,7 +160,7 @@ impl Objects {
         let Some(name) = name else { return self.head(bucket, key, part).await };
         let row = self.version_row(bucket, key, name).await?;
         check_object(&row, name)?;
-        head_of(Some(row), key, part)
+        self.head_of(Some(row), key, part)
     }
 
     /// As [`Objects::open`], for a version.

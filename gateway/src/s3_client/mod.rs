@@ -144,8 +144,9 @@ impl S3Bucket {
         let query = query(None, version);
         let get = Call::get(key, &query);
         let response = match self.request_object(Call { method: Method::HEAD, ..get.clone() }).await? {
-            // A response to HEAD has no error code, so only a GET tells a missing key from a missing bucket or a proxy's 404.
-            Err(reply) if reply.status == StatusCode::NOT_FOUND => {
+            // A response to HEAD has no error code, so only a GET tells a missing key from a missing bucket or a proxy's 404,
+            // and says why a request is bad: for example, because the object needs a customer-provided key.
+            Err(reply) if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&reply.status) => {
                 self.request_object(Call { headers: &[("range", "bytes=0-0")], ..get }).await?
             }
             response => response,

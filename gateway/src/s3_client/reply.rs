@@ -20,6 +20,7 @@ use std::ops::Range;
 
 /// User metadata that an object may bring along. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
 const MAX_METADATA: usize = 16 << 10;
+const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name)?.to_str().ok().map(str::trim)
@@ -43,6 +44,12 @@ fn version(modified_ms: u64, size: u64, etag: String) -> ObjectVersion {
 
 /// An object, and which of its bytes come.
 pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), DomainError> {
+    // No customer key is ever sent, so such a response cannot hold the plaintext.
+    if headers.contains_key(CUSTOMER_ALGORITHM) {
+        return Err(unexpected(
+            "the object is encrypted with a customer-provided key (SSE-C); copy it with a client that has the key",
+        ));
+    }
     let length: Option<u64> = text(headers, "content-length").and_then(|text| text.parse().ok());
     let range = text(headers, "content-range").and_then(|text| {
         let (range, size) = text.strip_prefix("bytes ")?.split_once('/')?;
@@ -118,7 +125,7 @@ pub(super) fn reported_md5(headers: &HeaderMap) -> Option<[u8; 16]> {
 /// The MD5 of an object, where its `ETag` is that: not of parts, nor of what is encrypted with a key.
 fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
     let is_encrypted = text(headers, "x-amz-server-side-encryption").is_some_and(|kind| kind != "AES256")
-        || headers.contains_key("x-amz-server-side-encryption-customer-algorithm");
+        || headers.contains_key(CUSTOMER_ALGORITHM);
     let mut md5 = [0; 16];
     let is_md5 = !is_encrypted && hex::decode_to_slice(etag, &mut md5).is_ok();
     is_md5.then_some(md5)
@@ -313,6 +320,9 @@ mod tests {
         assert!(md5(&headers, &found.version.etag).is_some() && md5(&headers, "9e10-2").is_none());
         headers.insert("x-amz-server-side-encryption", HeaderValue::from_static("aws:kms"));
         assert!(md5(&headers, &found.version.etag).is_none());
+        headers.insert(CUSTOMER_ALGORITHM, HeaderValue::from_static("AES256"));
+        assert!(head(&headers).is_err_and(|error| error.to_string().contains("SSE-C")));
+        headers.remove(CUSTOMER_ALGORITHM);
         headers.remove("etag");
         assert!(head(&headers).is_err());
     }

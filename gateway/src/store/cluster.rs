@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
-use hayloft_common::crypt::PLAINTEXT;
+use hayloft_common::crypt::{BlockKey, PLAINTEXT, Undecryptable};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
@@ -397,16 +397,28 @@ impl Store for ClusterStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        if let Some(plain) = self.beside.get(&self.cluster, block, max).await {
+        if let Some(plain) = self.beside.get(&self.cluster, block, max, Ok).await {
             return Ok(plain);
         }
         let open = |envelope: Bytes| block::open(&envelope, &block, max);
         self.good_copy(block, GetBlock { block }, max + block::OVERHEAD, open).await
     }
 
+    async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
+        let max = key.stored_len();
+        let decrypt = move |stored: Bytes| key.decrypt(&stored, len);
+        if let Some(plain) = self.beside.get(&self.cluster, block, max, decrypt).await {
+            return Ok(plain);
+        }
+        // Decryption authenticates the bytes, so they are not hashed as well.
+        let open =
+            move |envelope: Bytes| block::plain(&envelope, max).map_err(|_| Undecryptable).and_then(decrypt);
+        self.good_copy(block, GetBlock { block }, max + block::OVERHEAD, open).await
+    }
+
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
-        let BlockEntry { hash, len } = block;
-        let verify = |found: Bytes| slice::verify(&found, &hash, len as usize, &range).map(Bytes::from);
+        let (hash, len) = (block.hash, block.stored_len());
+        let verify = |found: Bytes| slice::verify(&found, &hash, len, &range).map(Bytes::from);
         let ask = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
         self.good_copy(hash, ask, slice::max_size(&range), verify).await
     }

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::block;
+use hayloft_common::crypt::Undecryptable;
 use hayloft_common::file::read_range;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::place_of_block;
@@ -43,8 +44,15 @@ impl Default for Beside {
 }
 
 impl Beside {
-    /// The plain bytes of a block of at most `max`, if the node to be asked for it lies on this machine.
-    pub(crate) async fn get(&self, cluster: &Arc<Cluster>, block: Hash, max: usize) -> Option<Bytes> {
+    /// What `decrypt` makes of a block of at most `max` bytes, if the node to be asked for it lies on this machine. `decrypt` runs in the
+    /// thread that reads.
+    pub(crate) async fn get(
+        &self,
+        cluster: &Arc<Cluster>,
+        block: Hash,
+        max: usize,
+        decrypt: impl FnOnce(Bytes) -> Result<Bytes, Undecryptable> + Send + 'static,
+    ) -> Option<Bytes> {
         if max < WORTH {
             return None;
         }
@@ -60,7 +68,7 @@ impl Beside {
             let (found, _) = found.map_err(|error| error.to_string())?;
             let read = cluster.env().run_blocking(move || {
                 let _permit = permit;
-                read(&found, max)
+                read(&found, max).and_then(|stored| decrypt(stored).map_err(io::Error::other))
             });
             read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
         };

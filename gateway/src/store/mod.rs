@@ -17,6 +17,7 @@ use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::codec;
+use hayloft_common::crypt::BlockKey;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
@@ -233,13 +234,20 @@ pub trait Store: Send + Sync + 'static {
     /// that answered holds. `Conflict` when any node that answered says so.
     async fn refer_blocks(&self, place: Hash, references: Vec<RowBytes>) -> Result<Vec<Hash>, StoreError>;
 
-    /// The plain block, checked against its hash, from the nearest node that has a good copy; at most `max` bytes.
+    /// The bytes that `block` is the hash of, from the nearest node that has a good copy; at most `max`. For an encrypted block, they
+    /// are its ciphertext.
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError>;
 
-    /// Some bytes of a block, checked against its hash, from the nearest node that has a good copy. They must have a slice
-    /// (`common::slice`).
+    /// The `len` plain bytes of an encrypted block, from the nearest node whose copy can be decrypted. `key` must not be masked.
+    async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
+        let stored = self.get_block(block, key.stored_len()).await?;
+        key.decrypt(&stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
+    }
+
+    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. It must have
+    /// a slice (`common::slice`).
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
-        let plain = self.get_block(block.hash, block.len as usize).await?;
+        let plain = self.get_block(block.hash, block.stored_len()).await?;
         let short = || {
             StoreError::Damaged(format!(
                 "block {} is shorter than the length recorded in its object",

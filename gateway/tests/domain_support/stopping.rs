@@ -105,6 +105,10 @@ impl Store for Stopping {
         self.inner.partition_of(place)
     }
 
+    fn is_encrypted(&self) -> bool {
+        self.inner.is_encrypted()
+    }
+
     async fn write_rows(
         &self,
         place: Hash,

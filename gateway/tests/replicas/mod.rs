@@ -48,6 +48,8 @@ struct State {
     torn: u8,
     /// Replies that agree are no proof, as during a layout change.
     changing: bool,
+    /// Gateways must encrypt blocks. Rows are not sealed here.
+    encrypted: bool,
 }
 
 /// See the module's head.
@@ -190,7 +192,15 @@ impl Replicas {
     /// So many replicas, all well; quorums are majorities.
     pub(crate) fn new(replicas: usize, seed: u64) -> Self {
         let replicas = (0..replicas).map(|_| Replica::new()).collect();
-        let state = State { replicas, seed, calls: BTreeMap::new(), page: 1000, torn: 0, changing: false };
+        let state = State {
+            replicas,
+            seed,
+            calls: BTreeMap::new(),
+            page: 1000,
+            torn: 0,
+            changing: false,
+            encrypted: false,
+        };
         Self { state: Arc::new(Mutex::new(state)), items: Items::new() }
     }
 
@@ -202,6 +212,11 @@ impl Replicas {
     /// Whether the layout is changing.
     pub(crate) fn set_changing(&self, changing: bool) {
         self.state.lock().changing = changing;
+    }
+
+    /// Whether the cluster is encrypted.
+    pub(crate) fn set_encrypted(&self, encrypted: bool) {
+        self.state.lock().encrypted = encrypted;
     }
 
     /// Kills or revives a replica.
@@ -253,6 +268,30 @@ impl Replicas {
         state.replicas.iter().flat_map(|r| r.blocks.keys()).collect::<BTreeSet<_>>().len()
     }
 
+    /// The bytes of the blocks on the first replica.
+    pub(crate) fn block_bytes(&self) -> usize {
+        self.state.lock().replicas[0].blocks.values().map(Bytes::len).sum()
+    }
+
+    /// Whether some replica stores `text` in a block.
+    pub(crate) fn any_block_contains(&self, text: &[u8]) -> bool {
+        let state = self.state.lock();
+        let blocks: BTreeMap<_, _> = state.replicas.iter().flat_map(|replica| &replica.blocks).collect();
+        blocks.values().any(|block| block.windows(text.len()).any(|window| window == text))
+    }
+
+    /// The number of version ids that have a live reference on any replica.
+    pub(crate) fn referring_versions(&self) -> usize {
+        let state = self.state.lock();
+        state
+            .replicas
+            .iter()
+            .flat_map(Replica::references)
+            .map(|row| row.version)
+            .collect::<BTreeSet<_>>()
+            .len()
+    }
+
     /// Blocks to which `version` has a live reference on a write quorum.
     pub(crate) fn referred(&self, version: VersionId) -> BTreeSet<Hash> {
         let state = self.state.lock();
@@ -273,6 +312,10 @@ impl Store for Replicas {
 
     fn partition_of(&self, place: &Hash) -> u16 {
         place.top16() >> (16 - BITS)
+    }
+
+    fn is_encrypted(&self) -> bool {
+        self.state.lock().encrypted
     }
 
     async fn write_rows(&self, _: Hash, mode: WriteMode, rows: Vec<RowBytes>) -> Result<Wrote, StoreError> {

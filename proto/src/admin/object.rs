@@ -122,7 +122,7 @@ pub struct InspectedObject {
 pub struct InspectedVersion {
     pub uuid: VersionId,
     pub timestamp: String,
-    /// Always false.
+    /// Storage nodes hold only ciphertext of this version.
     pub encrypted: bool,
     /// Always false.
     pub uploading: bool,

@@ -1,0 +1,192 @@
+//! Gives a new version the bytes of stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
+//!
+//! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
+//! and stored again, [`PUT_BLOCKS_IN_FLIGHT`] at a time. That can take hours, so the version's references are renewed meanwhile.
+
+use super::Blocks;
+use super::budget::hold;
+use super::encrypt::masked;
+use super::read::{Fetch, Piece};
+use super::receive::Sealed;
+use super::references::Referred;
+use crate::error::DomainError;
+use crate::limits::{IN_LINE_BYTES, PUT_BLOCKS_IN_FLIGHT};
+use crate::rows::all;
+use crate::rows::moment::Moment;
+use bytes::Bytes;
+use hayloft_common::block;
+use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MAX_ROW_BLOCKS;
+use hayloft_common::schema::{BlockEntry, BlockOwner};
+use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use std::sync::Arc;
+
+/// The version that receives blocks.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(crate) version: VersionId,
+    pub(crate) owner: &'a BlockOwner,
+    pub(crate) customer_key: Option<&'a CustomerKey>,
+}
+
+/// The destination's block list, with a gap for each piece that must be stored again, and those pieces in order.
+fn plan(pieces: &[Piece], encrypt: bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>) {
+    let (mut list, mut gaps) = (Vec::with_capacity(pieces.len()), Vec::new());
+    for piece in pieces {
+        if piece.is_whole() && piece.entry.key.is_some() == encrypt {
+            list.push(Some(piece.entry));
+            continue;
+        }
+        for from in (piece.from..piece.to).step_by(MAX_PLAIN_BLOCK) {
+            list.push(None);
+            gaps.push(Piece { entry: piece.entry, from, to: piece.to.min(from + MAX_PLAIN_BLOCK) });
+        }
+    }
+    (list, gaps)
+}
+
+impl Blocks {
+    /// As [`Blocks::adopt`], but stores plain blocks again, encrypted, where [`Blocks::must_encrypt`] says so. The destination gets no
+    /// reference to those plain blocks, and must have none from before: nothing would ever delete it.
+    pub(crate) async fn adopt_encrypted(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        mut blocks: Vec<BlockEntry>,
+    ) -> Result<Referred, DomainError> {
+        if self.must_encrypt(&blocks, to.customer_key) {
+            let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
+            return Box::pin(self.adopt_pieces(to, &pieces)).await;
+        }
+        for block in &mut blocks {
+            *block = masked(*block, to.customer_key);
+        }
+        let since = self.adopt(to.version, to.owner, &blocks).await?;
+        Ok(Referred { blocks, since })
+    }
+
+    /// Replaces the blocks of the uncommitted version `old` by encrypted ones that belong to `new`. Garbage collection later removes
+    /// the references of `old`, which must never be committed.
+    pub(crate) async fn encrypt_uncommitted(
+        self: &Arc<Self>,
+        old: VersionId,
+        new: VersionId,
+        owner: &BlockOwner,
+        referred: &mut Referred,
+    ) -> Result<(), DomainError> {
+        let to = Destination { version: new, owner, customer_key: None };
+        let work = self.adopt_encrypted(to, referred.blocks.clone());
+        // The old references may be all that keeps the plain blocks until they have been read.
+        *referred = self.while_renewing(old, owner, referred, work).await?;
+        Ok(())
+    }
+
+    /// Gives the destination the bytes of `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
+    pub(crate) async fn adopt_pieces(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        pieces: &[Piece],
+    ) -> Result<Referred, DomainError> {
+        let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
+        let (list, gaps) = plan(pieces, encrypt);
+        let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
+        let began = Moment::now(&self.rows.env);
+        let refer = self.refer(to.version, to.owner, &shared);
+        let (_, stored) = tokio::try_join!(refer, self.store_again(to, encrypt, &gaps, &shared, began))?;
+        let mut new = stored.blocks.into_iter();
+        let blocks: Vec<BlockEntry> = list
+            .into_iter()
+            .filter_map(|shared| shared.or_else(|| new.next()))
+            .map(|entry| masked(entry, to.customer_key))
+            .collect();
+        if blocks.len() > MAX_ROW_BLOCKS {
+            self.write_manifest(to.version, &blocks).await?;
+        }
+        Ok(Referred { blocks, since: stored.since })
+    }
+
+    /// Gives the destination bytes of an inline object, as one block or none.
+    pub(crate) async fn adopt_bytes(
+        &self,
+        to: Destination<'_>,
+        plain: Bytes,
+    ) -> Result<Referred, DomainError> {
+        let mut referred = Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) };
+        if !plain.is_empty() {
+            referred.blocks.push(self.store_block(to, self.encrypts(to.customer_key), 0, plain).await?);
+        }
+        Ok(referred)
+    }
+
+    /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
+    async fn store_again(
+        self: &Arc<Self>,
+        to: Destination<'_>,
+        encrypt: bool,
+        pieces: &[Piece],
+        shared: &[BlockEntry],
+        mut since: Moment,
+    ) -> Result<Referred, DomainError> {
+        let env = &self.rows.env;
+        let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
+        let mut renew_at = env.now() + HEARTBEAT;
+        for batch in pieces.chunks(PUT_BLOCKS_IN_FLIGHT) {
+            if env.now() >= renew_at {
+                let referred = [shared, blocks.as_slice()].concat();
+                let renewed = self.renew(to.version, to.owner, &referred, since).await?;
+                renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
+                since = renewed.unwrap_or(since);
+            }
+            let mut calls = Vec::with_capacity(batch.len());
+            for (position, piece) in (blocks.len()..).zip(batch) {
+                calls.push(async move {
+                    let claim = self.memory.downloads.claim(piece.memory()).await?;
+                    let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
+                    self.store_block(to, encrypt, position, plain).await
+                });
+            }
+            blocks.extend(all(calls).await?);
+        }
+        Ok(Referred { blocks, since })
+    }
+
+    async fn store_block(
+        &self,
+        to: Destination<'_>,
+        encrypt: bool,
+        position: usize,
+        plain: Bytes,
+    ) -> Result<BlockEntry, DomainError> {
+        let (len, level) = (plain.len(), self.config.compression);
+        let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
+        let secret = encrypt.then(|| self.new_secret(position, to.customer_key));
+        let seal = move || match secret {
+            Some(secret) => secret.encrypt(&plain, level),
+            None => Sealed {
+                entry: BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None },
+                envelope: block::seal(&plain, level),
+            },
+        };
+        let Sealed { entry, envelope } =
+            if len <= IN_LINE_BYTES { seal() } else { self.rows.env.run_blocking(seal).await? };
+        self.store_sealed(to.version, to.owner, Sealed { entry, envelope: hold(envelope, claim) }).await?;
+        Ok(entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hayloft_common::limits::MAX_BLOCK_SIZE;
+
+    #[test]
+    fn the_largest_plain_block_becomes_two_encrypted_ones() {
+        let entry = BlockEntry { hash: Hash::default(), len: MAX_BLOCK_SIZE as u32, key: None };
+        assert_eq!(plan(&[Piece::whole(entry)], false), (vec![Some(entry)], Vec::new()));
+        let (list, gaps) = plan(&[Piece::whole(entry)], true);
+        let ranges: Vec<_> = gaps.iter().map(|piece| (piece.from, piece.to)).collect();
+        assert_eq!(list, [None, None]);
+        assert_eq!(ranges, [(0, MAX_PLAIN_BLOCK), (MAX_PLAIN_BLOCK, MAX_BLOCK_SIZE)]);
+    }
+}
