@@ -163,6 +163,7 @@ fn a_key_check_recognizes_its_key_and_the_etag_depends_on_key_salt_and_content()
     assert!(customer.matches(&check) && customer.matches(&second) && !stranger.matches(&check));
     assert!(!customer.matches(&KeyCheck { mac: second.mac, ..check }));
     let md5 = [9; 16];
+    assert_eq!(customer.reveal_md5(&check, &customer.conceal_md5(&check, &md5)), md5);
     let values = [
         md5,
         check.mac,

@@ -243,7 +243,7 @@ fn a_listing_opens_without_the_detail() {
     for mut row in ObjectRow::states() {
         let mut stored = sealed(&row, NEW);
         assert_eq!(stored.detach().is_some(), row.detach().is_some());
-        assert_eq!(open_as(&keys(NEW, NEW), &listing, codec::encode(&stored)), Ok(row));
+        assert_eq!(open_as::<ObjectRow>(&keys(NEW, NEW), &listing, codec::encode(&stored)), Ok(row));
     }
 }
 
