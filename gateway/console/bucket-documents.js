@@ -13,6 +13,7 @@ import { ask, button, card, complain, form, manualLink, notice, show } from "./u
 const EXAMPLES = {
   acl: { Canned: "private" },
   ownershipControls: { Rules: [{ ObjectOwnership: "BucketOwnerEnforced" }] },
+  encryption: { Rules: [{ ApplyServerSideEncryptionByDefault: { SSEAlgorithm: "AES256" } }] },
   tagging: { TagSet: [{ Key: "team", Value: "photos" }] },
   requestPayment: { Payer: "BucketOwner" },
 };

@@ -19,6 +19,7 @@ import { ask, badge, button, card, facts, iconButton, meter, notice, say, table 
 const DOCUMENTS = {
   acl: "Bucket ACL",
   ownershipControls: "Object ownership",
+  encryption: "Default encryption",
   tagging: "Tags",
   requestPayment: "Request payment",
 };

@@ -393,7 +393,6 @@ fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics) -> S3Config {
     S3Config {
         auth,
         root_domain: s3.root_domain.clone(),
-        disks_are_encrypted: s3.disks_are_encrypted,
         unknown: Unknown::new(s3.unknown, Some(ignored)),
     }
 }

@@ -12,6 +12,7 @@ pub use crate::blocks::body::{Body, BodyChecks, BodyError, BodyFault, ChecksumRe
 pub use crate::blocks::checksum::{Checksum, ChecksumAlgorithm};
 pub(crate) use crate::blocks::digest::{combines, digest};
 pub use crate::control::Control;
+pub use crate::control::encryption::NotEncrypted;
 pub(crate) use crate::control::lease::{Lease, LeaseRecord};
 pub use crate::control::tokens::TokenChange;
 pub use crate::control::types::*;

@@ -101,6 +101,8 @@ pub struct DomainConfig {
     pub control_max_age: Duration,
     /// Index shards of new buckets (a power of two).
     pub index_shards: u16,
+    /// The operator has declared that all disks of all storage nodes are encrypted.
+    pub disks_are_encrypted: bool,
     /// Empty except in tests and the simulator.
     pub planted: PlantedBugs,
     /// Limits of K2V.
@@ -118,6 +120,7 @@ impl Default for DomainConfig {
             control_entries: 10_000,
             control_max_age: Duration::from_secs(30),
             index_shards: hayloft_common::limits::DEFAULT_INDEX_SHARDS,
+            disks_are_encrypted: false,
             planted: PlantedBugs::default(),
             k2v: K2vApiConfig::default(),
         }
@@ -137,6 +140,7 @@ impl From<&GatewayConfig> for DomainConfig {
             block_relay: config.block_relay,
             control_entries: config.cache.control_entries,
             control_max_age: config.cache.control_max_age,
+            disks_are_encrypted: config.s3_api.disks_are_encrypted,
             k2v: config.k2v_api.clone(),
             ..Self::default()
         }

@@ -119,6 +119,10 @@ impl Condition {
         if let Test::Text { wanted, .. } = &self.test { wanted } else { &[] }
     }
 
+    pub(super) fn key(&self) -> &Fact {
+        &self.fact
+    }
+
     /// Its key, and the keys of its variables.
     pub(super) fn facts(&self) -> impl Iterator<Item = &Fact> {
         std::iter::once(&self.fact).chain(self.patterns().iter().flat_map(Pattern::variables))

@@ -135,6 +135,9 @@ impl Policy {
                 assumed.unwrap_or_else(|| resources.iter().any(|name| pattern.matches(name, request)))
             };
             let holds = |condition: &Condition| {
+                if request.was_checked(condition.key()) {
+                    return !is_denial;
+                }
                 request.assumed(is_denial, condition.facts()).unwrap_or_else(|| condition.holds(request))
             };
             // Conditions may cost most, so they come last.

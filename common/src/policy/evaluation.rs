@@ -49,6 +49,10 @@ impl<'a> Evaluation<'a> {
         keys.any(|fact| self.facts.is_unknown(fact)).then_some(is_best_case != is_denial)
     }
 
+    pub(super) fn was_checked(&self, fact: &Fact) -> bool {
+        self.facts.was_checked(fact)
+    }
+
     /// Whether the limit was exceeded. Matches are unreliable from then on, so the request must be denied.
     pub fn is_exhausted(&self) -> bool {
         self.steps_left.get().is_none()

@@ -51,6 +51,12 @@ pub trait Facts {
     fn is_unknown(&self, _: &Fact) -> bool {
         false
     }
+
+    /// Whether conditions on a key were checked for an earlier request, which this one continues. They then hold in
+    /// permissions and fail in denials.
+    fn was_checked(&self, _: &Fact) -> bool {
+        false
+    }
 }
 
 /// The principal, action and resource that a policy is evaluated for.

@@ -71,3 +71,8 @@ pub struct SignatureMismatch {
     pub provided: String,
     pub signed: Signed,
 }
+
+/// Whether a text names a header or form field that holds an SSE-C key. Errors must not repeat its value.
+pub fn names_customer_key(text: &str) -> bool {
+    text.to_ascii_lowercase().contains("server-side-encryption-customer-key")
+}

@@ -1,6 +1,6 @@
 //! Uploads by HTML form: the policy that a form carries, and its signature.
 
-use super::AuthError;
+use super::error::{AuthError, names_customer_key};
 use super::payload::Payload;
 use super::sigv2;
 use super::sigv4::{ALGORITHM, Credential, SigningKey, equal, parse_signature};
@@ -179,7 +179,7 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
             _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
         };
         if !holds {
-            return Err(FormError::Failed(condition.to_string()));
+            return Err(FormError::Failed(if names_customer_key(&name) { name } else { condition.to_string() }));
         }
         named.push(name);
     }

@@ -18,7 +18,7 @@ pub mod sigv2;
 pub mod sigv4;
 pub mod verify;
 
-pub use error::AuthError;
+pub use error::{AuthError, names_customer_key};
 pub use payload::Payload;
 pub use public_url::PublicUrl;
 pub use verify::{AuthConfig, Caller, KeyLookup, Proof, RequestHead, SignatureVersion, authenticate};

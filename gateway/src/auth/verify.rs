@@ -23,6 +23,9 @@ use std::sync::Arc;
 
 /// `x-amz-*` headers that need not be signed: they ask for nothing, or are covered otherwise.
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
+/// Headers that the user of a presigned URL may add, as in S3. They are refused without the SSE-C algorithm, which is signed.
+const MAY_BE_ADDED_TO_URL: [&str; 2] =
+    ["x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"];
 
 /// What signatures are checked against.
 #[derive(Debug, Clone)]
@@ -173,7 +176,7 @@ pub async fn authenticate(
         }
         (false, false) => return anonymous(request.headers),
     };
-    check_headers_signed(request.headers, &claim.signed_headers)?;
+    check_headers_signed(request.headers, &claim)?;
     let payload = Kind::parse(&claim.payload_hash)?;
     let (key, session, secret) = credentials(now_secs, request, &claim.credential.access_key, keys).await?;
     let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &claim.credential);
@@ -384,12 +387,13 @@ fn check_scope(config: &AuthConfig, credential: &Credential, presigned: bool) ->
 }
 
 /// Every `x-amz-*` header must be signed, or a third party could add a meaning.
-fn check_headers_signed(headers: &HeaderMap, signed: &[String]) -> Result<(), AuthError> {
+fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthError> {
     let mut unsigned: Vec<&str> = headers
         .keys()
         .map(http::HeaderName::as_str)
         .filter(|n| n.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(n))
-        .filter(|n| !signed.iter().any(|s| s == n))
+        .filter(|n| !(claim.presigned && MAY_BE_ADDED_TO_URL.contains(n)))
+        .filter(|n| !claim.signed_headers.iter().any(|s| s == n))
         .collect();
     if unsigned.is_empty() {
         return Ok(());

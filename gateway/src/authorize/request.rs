@@ -46,6 +46,11 @@ impl Requester {
         }
     }
 
+    /// Whether the request crossed no network in plaintext: it came by TLS, or from this machine.
+    pub fn is_confidential(&self) -> bool {
+        self.tls || self.address.is_some_and(|address| address.ip().to_canonical().is_loopback())
+    }
+
     /// A requester with only a key, for access reports.
     pub(super) fn imagined(key: Option<Arc<KeyRow>>) -> Self {
         let caller = Caller { key, ..Caller::anonymous() };
@@ -129,6 +134,8 @@ pub struct AccessRequest {
     /// The operation reads the object and passes it to [`super::Permit::check_object`] before it does anything else with it.
     /// Then an object's ACL costs no round trip.
     pub checks_object: bool,
+    /// The operation adds a part to a multipart upload, or completes it.
+    pub continues_upload: bool,
     /// The step limit of policy evaluation.
     pub max_steps: usize,
 }
@@ -150,6 +157,7 @@ impl AccessRequest {
             values: Vec::new(),
             copy_source: None,
             checks_object: false,
+            continues_upload: false,
             max_steps: MAX_STEPS,
         }
     }
@@ -188,5 +196,14 @@ impl Facts for Values<'_> {
                 own.map(|(_, value)| value.clone()).chain(self.request.requester.value(fact)).collect()
             }
         }
+    }
+
+    /// Only CreateMultipartUpload has these headers, so a policy that requires them would deny every part.
+    fn was_checked(&self, fact: &Fact) -> bool {
+        self.request.continues_upload
+            && matches!(
+                fact,
+                Fact::Header("x-amz-server-side-encryption" | "x-amz-server-side-encryption-aws-kms-key-id")
+            )
     }
 }

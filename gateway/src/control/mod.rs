@@ -2,6 +2,7 @@
 
 mod buckets;
 pub(crate) mod cache;
+pub(crate) mod encryption;
 mod keys;
 pub(crate) mod known;
 pub(crate) mod lease;
@@ -39,6 +40,7 @@ pub struct Control {
     lookups: Semaphore,
     /// Of new buckets.
     index_shards: u16,
+    disks_are_encrypted: bool,
     /// See [`Control::wait_for_work`].
     work_came: Notify,
 }
@@ -57,6 +59,7 @@ impl Control {
             usages: Usages::new(config.control_entries),
             lookups: Semaphore::new(KEY_LOOKUPS),
             index_shards: config.index_shards,
+            disks_are_encrypted: config.disks_are_encrypted,
             work_came: Notify::new(),
         });
         control.keep_fresh();

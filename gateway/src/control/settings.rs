@@ -10,7 +10,7 @@ use crate::error::DomainError;
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{self, Lifecycle, Origin, Setting};
+use hayloft_common::schema::setting::{self, BucketEncryption, Lifecycle, Origin, Setting};
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
 use serde::Serialize;
 use std::sync::Arc;
@@ -103,6 +103,12 @@ impl Control {
         *have = Lww::new(self.rows.clock.above(have.stamp), document);
         let next = Settings::from(settings);
         known.check_next(&next)?;
+        if number == BucketEncryption::NUMBER
+            && let Some(setting) = next.get::<BucketEncryption>()?
+        {
+            self.check_default_encryption(&setting)
+                .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
+        }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
         if [Lifecycle::NUMBER, Origin::NUMBER].contains(&number) {

@@ -86,7 +86,11 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         "GetObject" | "HeadObject" => derived.request.checks_object = !call.query.has("partNumber"),
         "GetObjectAttributes" => derived.require("s3:GetObject", Right::Read),
         "PutObject" | "CopyObject" | "CreateMultipartUpload" => derived.new_object(call)?,
-        "UploadPartCopy" => derived.copy_source()?,
+        "UploadPart" | "CompleteMultipartUpload" => derived.continued_upload()?,
+        "UploadPartCopy" => {
+            derived.continued_upload()?;
+            derived.copy_source()?;
+        }
         "DeleteObject" => derived.etag_conditions()?,
         "PutObjectAcl" | "PutBucketAcl" => drop(derived.acl()?),
         "CreateBucket" => derived.new_bucket(call.document)?,
@@ -211,6 +215,11 @@ impl Derived<'_> {
         }
         self.tags(tags);
         Ok(())
+    }
+
+    fn continued_upload(&mut self) -> S3Result<()> {
+        self.request.continues_upload = true;
+        self.header("x-amz-server-side-encryption-customer-algorithm")
     }
 
     fn new_bucket(&mut self, document: &Document) -> S3Result<()> {

@@ -8,8 +8,6 @@ pub struct S3Config {
     pub auth: AuthConfig,
     /// Hosts below it name buckets.
     pub root_domain: Option<String>,
-    /// Then requests for encryption by the server are fulfilled as they are.
-    pub disks_are_encrypted: bool,
     /// What becomes of headers and parameters that nothing here knows.
     pub unknown: Unknown,
 }

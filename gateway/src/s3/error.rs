@@ -1,9 +1,9 @@
 //! S3 errors: their codes, statuses and XML, and the mapping from domain and authentication errors.
 
 use super::xml::XmlWriter;
-use crate::auth::AuthError;
+use crate::auth::{AuthError, names_customer_key};
 use crate::cors::CorsError;
-use crate::domain::{BodyFault, DomainError};
+use crate::domain::{BodyFault, DomainError, NotEncrypted};
 use crate::front::{ErrorContext, FrontError};
 use crate::http::body::ResponseBody;
 use crate::http::date;
@@ -57,6 +57,7 @@ codes! {
     InvalidBucketName = 400,
     InvalidBucketState = 409,
     InvalidDigest = 400,
+    InvalidEncryptionAlgorithmError = 400,
     InvalidObjectState = 403,
     InvalidPart = 400,
     InvalidPartNumber = 416,
@@ -146,8 +147,9 @@ impl S3Error {
         Self::new(Code::NotImplemented, format!("This server does not implement {what}; nothing was done."))
     }
 
-    /// 400 for the parameter or header `name`.
+    /// 400 for the parameter or header `name`. The value of an SSE-C key is left out.
     pub fn argument(name: &str, value: &str, message: impl Into<String>) -> Self {
+        let value = if names_customer_key(name) { "" } else { value };
         Self::new(Code::InvalidArgument, message).with("ArgumentName", name).with("ArgumentValue", value)
     }
 
@@ -347,6 +349,12 @@ impl From<SettingRefusal> for S3Error {
     }
 }
 
+impl From<NotEncrypted> for S3Error {
+    fn from(error: NotEncrypted) -> Self {
+        Self::new(Code::NotImplemented, error.to_string())
+    }
+}
+
 impl From<FrontError> for S3Error {
     fn from(error: FrontError) -> Self {
         let text = error.to_string();
@@ -398,6 +406,8 @@ impl From<AuthError> for S3Error {
             A::UnknownKey { id } => Self::new(Code::InvalidAccessKeyId, text).with("AWSAccessKeyId", id),
             A::BadSignature(mismatch) => {
                 let canonical = String::from_utf8_lossy(&mismatch.signed.canonical_request).into_owned();
+                let canonical =
+                    if names_customer_key(&canonical) { "(omitted: it holds an SSE-C key)" } else { &canonical };
                 Self::new(Code::SignatureDoesNotMatch, text)
                     .with("AWSAccessKeyId", mismatch.access_key)
                     .with("StringToSign", mismatch.signed.string_to_sign)

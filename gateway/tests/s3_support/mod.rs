@@ -65,7 +65,6 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
     let s3 = S3Config {
         auth: auth.clone(),
         root_domain: Some("s3.test".into()),
-        disks_are_encrypted: false,
         unknown: Unknown::default(),
     };
     let api = S3Api::new(gateway.clone(), env.clone(), s3);

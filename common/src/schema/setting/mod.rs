@@ -11,6 +11,7 @@ mod accelerate;
 mod acl;
 mod contract;
 mod cors;
+mod encryption;
 mod lifecycle;
 pub mod number;
 mod object_lock;
@@ -27,6 +28,7 @@ mod website;
 pub use acl::{AccessList, CannedAcl, Grant, Grantee, MAX_GRANTS, Permission};
 pub use contract::{Refusal, Setting};
 pub use cors::CorsRule;
+pub use encryption::{DefaultEncryption, EncryptionRule, SseAlgorithm};
 pub use lifecycle::Aged;
 pub use object_lock::Enabled;
 pub use origin::Origin;
@@ -72,6 +74,7 @@ settings! {
     object_lock::ObjectLock,
     lifecycle::Lifecycle,
     snapshots::Snapshots,
+    encryption::BucketEncryption,
 }
 
 /// The stored form of a setting, checked.

@@ -36,6 +36,7 @@ numbers! {
     LIFECYCLE = 12,
     SNAPSHOTS = 13,
     ORIGIN = 14,
+    ENCRYPTION = 15,
     /// The lease of the gateway that applies the lifecycle rules.
     LIFECYCLE_LEASE = 10_000,
     /// The period of enabled versioning in which the bucket was found empty, so that it has no version `null`.
