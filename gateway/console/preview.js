@@ -167,8 +167,11 @@ export class Preview {
       folder: { bucket },
       remove,
     } = this.#host;
-    const { headers } = await s3("HEAD", place(bucket, key, version ? { versionId: version } : undefined), undefined, {
-      "cache-control": "no-cache",
+    const address = place(bucket, key, version ? { versionId: version } : undefined);
+    const { headers } = await s3("HEAD", address, undefined, { "cache-control": "no-cache" }).catch(async (error) => {
+      // Only the response to a GET says why, for example that the object needs its SSE-C key.
+      if (error instanceof Refused && error.status === 400) await s3("GET", address, undefined, { range: "bytes=0-0" });
+      throw error;
     });
     const type = headers.get("x-hayloft-content-type") ?? headers.get("content-type") ?? "";
     const url = contentUrl(bucket, key, headers.get("etag") ?? "", version);

@@ -390,11 +390,7 @@ fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics) -> S3Config {
         public: s3.public_url.as_deref().and_then(PublicUrl::parse),
         ..AuthConfig::new("s3", &s3.s3_region)
     };
-    S3Config {
-        auth,
-        root_domain: s3.root_domain.clone(),
-        unknown: Unknown::new(s3.unknown, Some(ignored)),
-    }
+    S3Config { auth, root_domain: s3.root_domain.clone(), unknown: Unknown::new(s3.unknown, Some(ignored)) }
 }
 
 fn k2v(config: &GatewayConfig, core: &Core, stop: &CancellationToken) -> K2vApi {

@@ -152,7 +152,7 @@ impl Visit<'_> {
         let wanted =
             actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
         let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
-        let open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
+        let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
             Ok(open) => open,
             // Unlike the S3 port, a website says that a page is missing if the page would be public.
             Err(error @ DomainError::NoSuchKey { .. })
@@ -164,6 +164,7 @@ impl Visit<'_> {
             Err(error) => return Err(conceal::error(&permit, error.into())),
         };
         permit.check_object(open.head.metadata()).map_err(refusal)?;
+        open.head.unlock(None)?;
         Ok((open, permit))
     }
 

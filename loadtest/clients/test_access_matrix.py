@@ -63,6 +63,7 @@ def with_second_actions(operation: str, arguments: dict[str, Any]) -> list[Case]
     extras = [
         ("", {}, {}),
         ("", {"ACL": "private"}, {"acl": "private"}),
+        ("", {"ServerSideEncryption": "aws:kms"}, {"x-amz-server-side-encryption": "aws:kms"}),
         ("PutObjectAcl", {"ACL": "authenticated-read"}, {"acl": "authenticated-read"}),
         ("PutObjectAcl", {"GrantWriteACP": everybody}, {"x-amz-grant-write-acp": everybody}),
         ("PutObjectTagging", {"Tagging": "a=b", **replace}, {"tagging": tags}),

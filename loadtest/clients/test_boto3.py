@@ -317,7 +317,7 @@ def test_delete_objects_reports_each_key(s3, bucket):
 @pytest.mark.parametrize(
     "call",
     [
-        lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", ServerSideEncryption="AES256"),
+        lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", ServerSideEncryption="aws:kms:dsse"),
         lambda s3, b: s3.put_object(Bucket=b, Key="k", Body=b"", StorageClass="GLACIER"),
         lambda s3, b: s3.get_object_torrent(Bucket=b, Key="k"),
     ],

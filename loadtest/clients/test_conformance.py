@@ -221,8 +221,6 @@ def test_invalid_encryption_headers_are_client_errors(s3: Any, bucket: str) -> N
         {"SSECustomerAlgorithm": "AES256"},
     ]:
         assert refused(s3.put_object, **target, **options) == INVALID, options
-    for options in [customer, {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "key"}]:
-        assert refused(s3.put_object, **target, **options) == (501, "NotImplemented")
     s3.put_object(**target)
     header = {"x-amz-server-side-encryption": "aws:kms"}
     s3.meta.events.register("before-call.s3.GetObject", lambda params, **_: params["headers"].update(header))

@@ -77,6 +77,9 @@ ACCEPTED = {
     "x-amz-object-lock-legal-hold": "ON",
     "x-amz-object-lock-mode": "GOVERNANCE",
     "x-amz-object-lock-retain-until-date": "2037-10-21T07:28:00Z",
+    "x-amz-server-side-encryption": "AES256",
+    "x-amz-server-side-encryption-bucket-key-enabled": "true",
+    "x-amz-server-side-encryption-context": "e30=",
     "x-amz-storage-class": "STANDARD",
     "x-amz-tagging": "a=b",
     # There are no transitions.
@@ -131,8 +134,8 @@ def test_headers_are_honoured_or_refused(cluster: Cluster, request: pytest.Fixtu
             value = value and value.replace("KEY", cluster.s3["access_key"])
             sent = {f"{header}a" if header.endswith("-") else header: value or "x"}
             status, _ = ask(cluster, "no-such-bucket", operation, sent)
-            # An encryption header that is invalid or incomplete is refused as in S3.
-            is_refused = status == 501 or (status == 400 and header.startswith("x-amz-server-side-encryption"))
+            # A KMS key id and the headers of SSE-C are invalid alone. test_sse.py sends them complete.
+            is_refused = status == 501 or (status == 400 and "-server-side-encryption-" in header and value is None)
             if is_refused != (value is None) or status == 0:
                 undecided.append((name, sent, status))
     assert undecided == []

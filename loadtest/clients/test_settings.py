@@ -48,7 +48,6 @@ def test_settings_that_can_only_be_as_they_are(s3: Any, bucket: str) -> None:
 def test_what_is_not_set_is_said_as_s3_says_it(s3: Any, bucket: str) -> None:
     for name, code in {
         "bucket_cors": "NoSuchCORSConfiguration",
-        "bucket_encryption": "ServerSideEncryptionConfigurationNotFoundError",
         "bucket_lifecycle_configuration": "NoSuchLifecycleConfiguration",
         "object_lock_configuration": "ObjectLockConfigurationNotFoundError",
         "bucket_ownership_controls": "OwnershipControlsNotFoundError",
@@ -100,7 +99,7 @@ def test_a_bucket_resource_of_terraform(s3: Any) -> None:
     """Made, read, changed and destroyed by the calls of the provider, which is not to be had from a package registry."""
     bucket = "made-by-terraform"
     s3.create_bucket(Bucket=bucket, CreateBucketConfiguration={"LocationConstraint": s3.meta.region_name})
-    always = {"acl", "request_payment"}
+    always = {"acl", "encryption", "request_payment"}
     assert read_by_terraform(s3, bucket) == always
     owned = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
     blocked = dict.fromkeys(["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"], True)

@@ -179,7 +179,11 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
             _ => return Err(FormError::Malformed(format!("unknown condition `{kind}`"))),
         };
         if !holds {
-            return Err(FormError::Failed(if names_customer_key(&name) { name } else { condition.to_string() }));
+            return Err(FormError::Failed(if names_customer_key(&name) {
+                name
+            } else {
+                condition.to_string()
+            }));
         }
         named.push(name);
     }

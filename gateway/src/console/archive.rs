@@ -1,6 +1,7 @@
 //! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
 //!
-//! Objects that the caller may not read are left out, and named in a last entry so that the archive does not look complete.
+//! Objects that the caller may not read, or that need a customer's key, are left out. They are named in last entries, so that the
+//! archive does not look complete.
 
 use super::Console;
 use super::answer::{Answer, Denied};
@@ -26,10 +27,12 @@ use tokio::sync::mpsc::{self, Sender};
 
 /// Chunks buffered for the connection.
 const WAITING: usize = 4;
-/// The entry that names the objects that were left out.
-const DENIED_LIST: &str = "hayloft-access-denied.txt";
-/// Keys that it names. Further ones are only counted.
-const MAX_DENIED_NAMES: usize = 1000;
+/// The entries that name the objects that were left out, and their reasons.
+const DENIED_LIST: (&str, &str) = ("hayloft-access-denied.txt", "access was denied");
+const ENCRYPTED_LIST: (&str, &str) =
+    ("hayloft-customer-keys.txt", "they can be read only with their customer-provided key (SSE-C)");
+/// Keys that such an entry names. Further ones are only counted.
+const MAX_OMITTED_NAMES: usize = 1000;
 
 /// The browser closed the connection.
 struct Gone;
@@ -120,7 +123,24 @@ fn access_request(requester: &Requester, call: Call<'_>) -> Result<AccessRequest
 /// Why a listed object is not in the archive.
 enum Skipped {
     Denied,
+    NeedsCustomerKey,
     Deleted,
+}
+
+/// The objects that were left out for one reason.
+#[derive(Default)]
+struct Omitted {
+    count: u64,
+    names: Vec<String>,
+}
+
+impl Omitted {
+    fn add(&mut self, key: &str) {
+        self.count += 1;
+        if self.names.len() < MAX_OMITTED_NAMES {
+            self.names.push(key.escape_debug().to_string());
+        }
+    }
 }
 
 /// Opens a listed object as a GetObject of its own.
@@ -141,7 +161,11 @@ async fn open(
         Err(NotAuthorized::Failed(error)) => return Err(error),
     };
     match gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
-        Ok(open) if permit.check_object(open.head.metadata()).is_ok() => Ok(Ok(open)),
+        Ok(mut open) if permit.check_object(open.head.metadata()).is_ok() => match open.head.unlock(None) {
+            Ok(()) => Ok(Ok(open)),
+            Err(DomainError::CustomerKeyMissing) => Ok(Err(Skipped::NeedsCustomerKey)),
+            Err(error) => Err(error),
+        },
         Ok(_) => Ok(Err(Skipped::Denied)),
         Err(DomainError::NoSuchKey { .. }) => Ok(Err(Skipped::Deleted)),
         Err(error) => Err(error),
@@ -162,8 +186,15 @@ async fn write(
 ) -> Result<(), Ended> {
     // Names in the archive begin with the folder itself.
     let above = prefix.trim_end_matches('/').rfind('/').map_or(0, |slash| slash + 1);
-    let mut archive =
-        Archive { gateway, listing, above, zip: Zip::default(), to, denied: 0, denied_names: Vec::new() };
+    let mut archive = Archive {
+        gateway,
+        listing,
+        above,
+        zip: Zip::default(),
+        to,
+        denied: Omitted::default(),
+        encrypted: Omitted::default(),
+    };
     for name in names {
         let key = format!("{prefix}{name}");
         if is_folder(name) {
@@ -172,7 +203,9 @@ async fn write(
             archive.add_object(&key).await?;
         }
     }
-    archive.add_denied_list(now_ms).await?;
+    let (denied, encrypted) = (std::mem::take(&mut archive.denied), std::mem::take(&mut archive.encrypted));
+    archive.add_list(DENIED_LIST, denied, now_ms).await?;
+    archive.add_list(ENCRYPTED_LIST, encrypted, now_ms).await?;
     Ok(send(to, archive.zip.finish()).await?)
 }
 
@@ -184,8 +217,8 @@ struct Archive<'a> {
     above: usize,
     zip: Zip,
     to: &'a Sender<io::Result<Bytes>>,
-    denied: u64,
-    denied_names: Vec<String>,
+    denied: Omitted,
+    encrypted: Omitted,
 }
 
 impl Archive<'_> {
@@ -212,10 +245,11 @@ impl Archive<'_> {
             Ok(open) => open,
             Err(Skipped::Deleted) => return Ok(()),
             Err(Skipped::Denied) => {
-                self.denied += 1;
-                if self.denied_names.len() < MAX_DENIED_NAMES {
-                    self.denied_names.push(key.escape_debug().to_string());
-                }
+                self.denied.add(key);
+                return Ok(());
+            }
+            Err(Skipped::NeedsCustomerKey) => {
+                self.encrypted.add(key);
                 return Ok(());
             }
         };
@@ -224,13 +258,18 @@ impl Archive<'_> {
         self.add_entry(name, size, modified_ms, open.read(0..u64::MAX)).await
     }
 
-    async fn add_denied_list(&mut self, now_ms: u64) -> Result<(), Ended> {
-        if self.denied == 0 {
+    async fn add_list(
+        &mut self,
+        (name, reason): (&str, &str),
+        omitted: Omitted,
+        now_ms: u64,
+    ) -> Result<(), Ended> {
+        if omitted.count == 0 {
             return Ok(());
         }
-        let (count, names) = (self.denied, self.denied_names.join("\n"));
-        let text = Bytes::from(format!("Objects left out because access was denied: {count}\n\n{names}\n"));
-        self.add_entry(DENIED_LIST, text.len() as u64, now_ms, futures::stream::iter([Ok(text)])).await
+        let (count, names) = (omitted.count, omitted.names.join("\n"));
+        let text = Bytes::from(format!("Objects left out because {reason}: {count}\n\n{names}\n"));
+        self.add_entry(name, text.len() as u64, now_ms, futures::stream::iter([Ok(text)])).await
     }
 
     async fn add_entry(

@@ -66,7 +66,7 @@ impl Console {
             return self.forward_k2v(caller, request, info).await;
         }
         match (request.method(), path.as_str()) {
-            (&Method::POST, "/share") => self.share(&user, request, info).await,
+            (&Method::POST, "/share") => self.share(&user, caller, request, info).await,
             (&Method::GET, "/archive") => self.archive(caller, &request.into_parts().0, info).await,
             (&Method::GET, "/traffic") => {
                 let Traffic { requests, failures, received, sent } = &*self.traffic;

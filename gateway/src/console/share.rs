@@ -3,11 +3,15 @@
 use super::answer::{Answer, Denied, answer};
 use super::user::User;
 use super::{Console, read};
+use crate::auth::Caller;
 use crate::auth::presigned::Link;
+use crate::authorize::{self, Requester};
 use crate::http::body::RequestBody;
 use crate::http::date;
 use crate::http::server::RequestInfo;
-use hayloft_common::schema::KeyRow;
+use crate::s3::actions::{self, Call};
+use crate::s3::operation::GET_OBJECT;
+use hayloft_common::schema::{Encryption, KeyRow};
 use http::{Request, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
@@ -31,6 +35,7 @@ impl Console {
     pub(super) async fn share(
         &self,
         user: &User,
+        caller: Caller,
         request: Request<RequestBody>,
         info: &RequestInfo,
     ) -> Result<Answer, Denied> {
@@ -38,6 +43,13 @@ impl Console {
         let Share { bucket, object, version, seconds } = read(body).await?;
         if !(1..=MAX_SECONDS).contains(&seconds) {
             return Err(Denied::bad(format!("`seconds` must be between 1 and {MAX_SECONDS} (seven days)")));
+        }
+        let requester = Requester::new(caller, &parts.headers, info, self.now_secs());
+        let name = version.as_deref().and_then(|version| version.parse().ok());
+        let read = Call { version: name, ..Call::plain(&GET_OBJECT, &bucket, &object) };
+        if matches!(self.encryption_of(requester, read).await, Some(Encryption::Customer(_))) {
+            let text = "this object cannot be shared by a link: it can be read only with its customer-provided key (SSE-C)";
+            return Err(Denied::new(StatusCode::CONFLICT, text));
         }
         let key = match user {
             User::Key(key) => key.clone(),
@@ -61,5 +73,19 @@ impl Console {
         let url = link.sign((&key.id.0, &key.secret), now_secs);
         let until = date::iso((now_secs + seconds) * 1000);
         Ok(answer(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
+    }
+
+    /// The mode of an object, if the caller can read it now. A link may be made before its object exists.
+    async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
+        let wanted = actions::access_request(requester, read).ok()?;
+        let permit = authorize::authorize(&self.gateway, wanted).await.ok()?;
+        let head = self
+            .gateway
+            .objects
+            .head_version(permit.bucket(), read.object, permit.version(), None)
+            .await
+            .ok()?;
+        permit.check_object(head.metadata()).ok()?;
+        head.metadata().encryption()
     }
 }

@@ -21,14 +21,9 @@ impl Control {
         if is_by_disks || self.rows.store.is_encrypted() { Ok(()) } else { Err(NotEncrypted(algorithm)) }
     }
 
-    /// Whether new objects are encrypted without being asked to.
-    pub fn encrypts_new_objects(&self) -> bool {
-        self.check_algorithm(SseAlgorithm::Aes256).is_ok()
-    }
-
-    /// Whether all objects are encrypted. During a conversion, some are not yet.
-    pub fn are_all_objects_encrypted(&self) -> bool {
-        self.disks_are_encrypted || self.rows.store.is_fully_encrypted()
+    /// Whether the operator has declared that all disks are encrypted.
+    pub fn disks_are_encrypted(&self) -> bool {
+        self.disks_are_encrypted
     }
 
     /// The bucket's encryption rule, from the cache if possible.

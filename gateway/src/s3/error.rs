@@ -233,16 +233,7 @@ impl From<DomainError> for S3Error {
                     .with("Key", key)
                     .with("VersionId", version)
             }
-            D::DeleteMarker { version, modified_ms, .. } => Self::new(
-                Code::MethodNotAllowed,
-                "The specified method is not allowed against this resource.",
-            )
-            .with("Method", "GET")
-            .with("ResourceType", "DeleteMarker")
-            .with_header(header::ALLOW, "DELETE")
-            .with_header(header::LAST_MODIFIED, date::http(modified_ms))
-            .with_header(DELETE_MARKER, "true")
-            .with_header(VERSION_ID, version),
+            D::DeleteMarker { version, modified_ms, .. } => delete_marker(version, modified_ms),
             D::KeyLength { len: 1.. } => {
                 Self::new(Code::KeyTooLongError, text).with("MaxSizeAllowed", "1024")
             }
@@ -252,6 +243,9 @@ impl From<DomainError> for S3Error {
             D::BadChecksum { expected, found, .. } => Self::new(Code::BadDigest, text)
                 .with("ExpectedDigest", expected)
                 .with("CalculatedDigest", found),
+            D::CustomerKeyMissing => Self::new(Code::InvalidRequest, KEY_MISSING),
+            D::CustomerKeyWrong => Self::new(Code::AccessDenied, KEY_WRONG),
+            D::CustomerKeyUnexpected => Self::new(Code::InvalidRequest, KEY_UNEXPECTED),
             D::BadDigest => Self::new(Code::BadDigest, text),
             D::MissingTrailer => Self::new(Code::MalformedTrailerError, text),
             D::WrongObjectSize { .. } | D::UnverifiableChecksum { .. } | D::ChecksumMismatch { .. } => {
@@ -308,9 +302,27 @@ impl From<DomainError> for S3Error {
     }
 }
 
+// These begin with S3's exact words, which clients look for.
+const KEY_MISSING: &str = "The object was stored using a form of Server Side Encryption. The correct parameters must be provided to \
+                           retrieve the object. Read it with an S3 client that sends its customer-provided key (SSE-C).";
+const KEY_WRONG: &str = "Requests specifying Server Side Encryption with Customer provided keys must provide the correct secret key.";
+const KEY_UNEXPECTED: &str =
+    "The encryption parameters are not applicable to this object. It has no customer-provided key (SSE-C).";
+
 /// The advice for a write whose outcome is unknown.
 const OUTCOME_UNKNOWN: &str =
     "It is not known whether the write took effect: check the current state before you retry.";
+
+/// 405 for a request that names a delete marker by its version.
+fn delete_marker(version: String, modified_ms: u64) -> S3Error {
+    S3Error::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
+        .with("Method", "GET")
+        .with("ResourceType", "DeleteMarker")
+        .with_header(header::ALLOW, "DELETE")
+        .with_header(header::LAST_MODIFIED, date::http(modified_ms))
+        .with_header(DELETE_MARKER, "true")
+        .with_header(VERSION_ID, version)
+}
 
 /// 412 for the condition `name`.
 pub(super) fn precondition_failed(name: &str) -> S3Error {
@@ -406,8 +418,11 @@ impl From<AuthError> for S3Error {
             A::UnknownKey { id } => Self::new(Code::InvalidAccessKeyId, text).with("AWSAccessKeyId", id),
             A::BadSignature(mismatch) => {
                 let canonical = String::from_utf8_lossy(&mismatch.signed.canonical_request).into_owned();
-                let canonical =
-                    if names_customer_key(&canonical) { "(omitted: it holds an SSE-C key)" } else { &canonical };
+                let canonical = if names_customer_key(&canonical) {
+                    "(omitted: it holds an SSE-C key)"
+                } else {
+                    &canonical
+                };
                 Self::new(Code::SignatureDoesNotMatch, text)
                     .with("AWSAccessKeyId", mismatch.access_key)
                     .with("StringToSign", mismatch.signed.string_to_sign)

@@ -26,8 +26,6 @@ pub const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 pub const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
 /// Where the website sends visitors of the object.
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
-/// The one kind of encryption by the server: by its disks.
-pub const AES256: &str = "AES256";
 /// In the response to HeadBucket, so that a migration can tell when a bucket is given itself as its origin.
 pub const BUCKET_ID: &str = "x-hayloft-bucket-id";
 /// The groups that an ACL can name.

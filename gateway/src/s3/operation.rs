@@ -90,12 +90,6 @@ impl Operation {
         ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)
     }
 
-    /// Whether its answer tells how the object is encrypted.
-    pub fn tells_encryption(&self) -> bool {
-        let names = ["PutObject", "GetObject", "HeadObject", "CreateMultipartUpload", "UploadPart"];
-        self.may_take_long() || names.contains(&self.name)
-    }
-
     /// Whether it takes the query parameter `name`.
     pub fn knows(&self, name: &str) -> bool {
         let selects = |selector: &&str| selector.split('=').next() == Some(name);

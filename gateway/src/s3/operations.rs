@@ -28,7 +28,7 @@ const fn but(header: &'static str, harmless: &'static [&'static str]) -> Lacking
     Lacking { header, harmless }
 }
 
-/// How an object is to be kept. (The values of the storage class are told apart in `strict`.)
+/// How an object is to be kept. `strict` exempts the standard storage class, and the encryption headers that exist today.
 const KEEPING: &[Lacking] = &[
     lacking("x-amz-object-lock-event-*"),
     lacking("x-amz-server-side-encryption*"),

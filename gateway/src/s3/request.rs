@@ -173,7 +173,10 @@ impl S3Request {
             return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE }.into());
         }
         let sum = checksum::of_body(&self.headers, self.has_trailers())?;
-        Ok((BodyChecks { length, md5: self.content_md5()?, checksum: sum.request }, sum.trailer))
+        Ok((
+            BodyChecks { length, md5: self.content_md5()?, checksum: sum.request, customer_key: None },
+            sum.trailer,
+        ))
     }
 
     /// The data of an object or part, verified as it streams.

@@ -5,7 +5,6 @@
 
 use super::encryption;
 use super::error::{Code, S3Error, S3Result};
-use super::headers::AES256;
 use super::operation::{Lacking, Operation};
 use http::{HeaderMap, HeaderValue};
 
@@ -22,19 +21,13 @@ impl Lacking {
     }
 }
 
-/// Refuses headers that the operation can't honour. `encrypted`: all that is stored is.
-pub fn check(operation: &Operation, headers: &HeaderMap, encrypted: bool) -> S3Result<()> {
+/// Refuses headers that the operation can't honour.
+pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let header = name.as_str();
         let may_ask = header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range";
-        if !may_ask {
+        if !may_ask || encryption::is_known(header) {
             continue;
-        }
-        if encrypted && header == "x-amz-server-side-encryption" && value.as_bytes() == AES256.as_bytes() {
-            continue;
-        }
-        if header == encryption::METHOD && matches!(operation.name, "GetObject" | "HeadObject") {
-            return Err(encryption::refused_on_read());
         }
         let mut lacking = operation.lacks.iter().copied().flatten();
         match lacking.find(|lacking| lacking.names(header)) {
@@ -42,9 +35,6 @@ pub fn check(operation: &Operation, headers: &HeaderMap, encrypted: bool) -> S3R
             Some(_) if header == "x-amz-storage-class" => check_storage_class(value)?,
             Some(lacking) if lacking.is_harmless(value) => {}
             Some(lacking) => {
-                if header.starts_with(encryption::METHOD) {
-                    encryption::validate(headers)?;
-                }
                 let what = if lacking.harmless.is_empty() { "" } else { "this value of " };
                 let text = format_args!("{what}the header `{header}` for {}", operation.name);
                 return Err(S3Error::not_implemented(text).with("Header", header));
@@ -85,7 +75,7 @@ mod tests {
         let headers =
             [(HeaderName::from_static(name), HeaderValue::from_static(value))].into_iter().collect();
         let operation = operations::all().find(|o| o.name == operation).expect(operation);
-        check(operation, &headers, false).map_err(|e| e.code)
+        check(operation, &headers).map_err(|e| e.code)
     }
 
     #[test]
@@ -93,7 +83,6 @@ mod tests {
         let refused = [
             ("if-modified-since", "x"),
             ("if-unmodified-since", "x"),
-            ("x-amz-server-side-encryption", "AES256"),
             ("x-amz-storage-class", "GLACIER"),
             ("x-amz-server-side-encryption-of-later-years", "1"),
         ];
@@ -113,8 +102,8 @@ mod tests {
             assert_eq!(ask("PutObject", name, value), Err(Code::NotImplemented), "{name}");
         }
         for operation in ["GetObject", "UploadPart", "ListParts"] {
-            let name = "x-amz-server-side-encryption-customer-key";
-            assert_eq!(ask(operation, name, "AAAA"), Err(Code::InvalidArgument), "{operation:?}");
+            let name = "x-amz-server-side-encryption-customer-of-later-years";
+            assert_eq!(ask(operation, name, "1"), Err(Code::NotImplemented), "{operation:?}");
         }
         assert_eq!(ask("PutObject", "x-amz-storage-class", "FAST"), Err(Code::InvalidStorageClass));
         assert_eq!(ask("CreateBucket", "x-amz-bucket-object-lock-enabled", "1"), Err(Code::NotImplemented));

@@ -62,11 +62,8 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
         .await
         .unwrap();
     let auth = AuthConfig::new("s3", REGION);
-    let s3 = S3Config {
-        auth: auth.clone(),
-        root_domain: Some("s3.test".into()),
-        unknown: Unknown::default(),
-    };
+    let s3 =
+        S3Config { auth: auth.clone(), root_domain: Some("s3.test".into()), unknown: Unknown::default() };
     let api = S3Api::new(gateway.clone(), env.clone(), s3);
     let api = Arc::new(WithSts::new(api, gateway.clone(), env.clone(), &auth));
     let mut config = ServerConfig::new("s3");

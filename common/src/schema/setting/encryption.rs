@@ -169,7 +169,9 @@ mod tests {
         assert!(matches!(encode(&by_default("aws:kms:dsse", "")), Err(Refusal::Lacking(_))));
         let both = json!({"BlockedEncryptionTypes": {"EncryptionType": ["NONE", "SSE-C"]}});
         let long = "k".repeat(MAX_KMS_KEY_ID + 1);
-        for rule in [by_default("AES256", "k"), by_default("aws:kms", "a\nb"), by_default("aws:kms", &long), both] {
+        for rule in
+            [by_default("AES256", "k"), by_default("aws:kms", "a\nb"), by_default("aws:kms", &long), both]
+        {
             assert!(matches!(encode(&rule), Err(Refusal::Argument(_))), "{rule}");
         }
     }

@@ -40,11 +40,12 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
         max: number(&cx, "x-amz-max-parts")?
             .map_or(MAX_LIST_PAGE, |n| usize::try_from(n).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE)),
     };
-    let head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, None).await {
+    let mut head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, None).await {
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };
     cx.check_object(&head)?;
+    head.unlock(cx.encryption.customer_key())?;
     let mut response = xml_response(document(&head, &wanted, &page));
     set(response.headers_mut(), "last-modified", &date::http(head.version.modified_ms));
     cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;

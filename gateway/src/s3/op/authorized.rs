@@ -9,6 +9,7 @@ use crate::domain::{BodyMemory, CallerAccess, DomainError, Gateway, Right, Versi
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
 use crate::s3::copy_source::CopySource;
+use crate::s3::encryption::Requested;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::operation::{DELETE_OBJECT, GET_OBJECT, Level, Operation, Who};
 use crate::s3::request::S3Request;
@@ -33,6 +34,8 @@ pub(in crate::s3) struct Context {
     pub(super) gateway: Arc<Gateway>,
     pub(super) config: Arc<S3Config>,
     pub(super) request: S3Request,
+    /// The request's encryption headers.
+    pub(super) encryption: Requested,
     /// The caller's access to the bucket, if that exists already.
     pub(super) access: Option<CallerAccess>,
     /// The time of the snapshot that is read instead of the bucket.
@@ -65,6 +68,7 @@ impl Context {
             gateway,
             config,
             request,
+            encryption: Requested::default(),
             access: None,
             snapshot: None,
             permit: None,

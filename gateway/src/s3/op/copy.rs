@@ -5,15 +5,18 @@ use super::{
     Context, acl, lifecycle, lock, set, set_expiry, set_new_version, tags, write_checksum, xml_response,
 };
 use crate::authorize::Permit;
-use crate::domain::{Bucket, CopyObject, DomainError, ObjectHead, UploadRef, VersionName, VersioningMode};
+use crate::domain::{
+    Bucket, CopyObject, DomainError, ObjectHead, RequestedEncryption, UploadRef, VersionName, VersioningMode,
+};
 use crate::http::conditional::Verdict;
 use crate::http::{date, range};
 use crate::s3::copy_source::{COPY_SOURCE, CopySource, parse_copy_source};
+use crate::s3::encryption::upload_error;
 use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
 use crate::s3::headers::{self, REDIRECT};
 use crate::s3::xml::XmlWriter;
 use crate::s3::{S3Response, checksum, conceal};
-use hayloft_common::schema::ObjectMetadata;
+use hayloft_common::schema::{Encryption, ObjectMetadata};
 use std::sync::Arc;
 
 /// Finds the source and judges its conditions.
@@ -26,7 +29,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
         cx.gateway.overlay.copy_up(permit.bucket(), &source.key).await?;
         cx.gateway.objects.head_version(permit.bucket(), &source.key, permit.version(), None).await
     };
-    let head = head.await.map_err(|error| {
+    let mut head = head.await.map_err(|error| {
         let error = match error {
             // A delete marker can't be a source.
             DomainError::DeleteMarker { .. } => S3Error::new(Code::InvalidRequest, error.to_string()),
@@ -35,6 +38,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
         conceal::error(&permit, error)
     })?;
     permit.check_object(head.metadata()).map_err(|error| cx.refusal(error))?;
+    head.unlock(cx.encryption.source_key())?;
     let verdict = conditions(&request.headers, "x-amz-copy-source-")?
         .judge(&head.version.etag, head.version.modified_ms / 1000);
     match verdict {
@@ -67,10 +71,13 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     // S3 enforces the limits on metadata even when the directive leaves it unused.
     let replaced = Some(headers::to_store(&request.headers)?).filter(|_| replace);
     let condition = request.condition()?;
+    let mode = cx.encryption_mode(&bucket).await?;
     let (source_permit, source, head) = open_source(&cx).await?;
     let (source_bucket, is_latest) = (source_permit.bucket(), source_permit.version().is_none());
     let to_itself = source_bucket.id() == bucket.id() && source.key == key && is_latest;
-    if to_itself && !replace && redirect.is_none() && !request.headers.contains_key("x-amz-storage-class") {
+    let changes_storage =
+        request.headers.contains_key("x-amz-storage-class") || changes_encryption(&cx, &head, mode.as_ref());
+    if to_itself && !replace && redirect.is_none() && !changes_storage {
         return Err(S3Error::new(
             Code::InvalidRequest,
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
@@ -83,7 +90,8 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     // A copy has a full-object checksum, even if the source's is composite.
     let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
-    let copy = CopyObject { bucket, key, metadata: Some(stored), checksum: algorithm };
+    let encryption = RequestedEncryption { mode, customer_key: cx.encryption.customer_key().cloned() };
+    let copy = CopyObject { bucket, key, metadata: Some(stored), checksum: algorithm, encryption };
     let done = cx.gateway.overlay.copy_if(&head, copy, condition).await?;
     let mut xml = XmlWriter::with_root("CopyObjectResult");
     xml.text("LastModified", &date::iso(done.modified_ms)).etag(&done.etag);
@@ -91,12 +99,20 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     write_checksum(&mut xml, done.checksum.as_ref(), parts);
     xml.close("CopyObjectResult");
     let mut response = xml_response(xml);
+    cx.report_encryption(&mut response, &done.encryption);
     set_new_version(response.headers_mut(), done.version);
     let written = (done.size, done.modified_ms);
     let expiry = rules.and_then(|(rules, key, stored)| lifecycle::expiry(&rules, &key, written, &stored));
     set_expiry(response.headers_mut(), expiry.as_deref());
     tell_source(&cx, &mut response, source_bucket, &head).await?;
     Ok(response)
+}
+
+/// Whether a copy names an algorithm, or gets another mode than its source has. No mode is the same as `AES256`.
+fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryption>) -> bool {
+    let of_source = source.metadata().encryption();
+    cx.encryption.algorithm().is_some()
+        || mode.unwrap_or(&Encryption::Aes256) != of_source.as_ref().unwrap_or(&Encryption::Aes256)
 }
 
 /// Says which version was copied, where there can be several.
@@ -136,9 +152,11 @@ pub(in crate::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3
             Some(range.first..range.last.saturating_add(1))
         }
     };
+    cx.check_not_blocked(&bucket).await?;
     let (source_permit, _, head) = open_source(&cx).await?;
     let target = UploadRef { bucket, key: cx.object_key()?.to_owned(), upload };
-    let done = cx.gateway.objects.copy_part(target, number, &head, range).await?;
+    let key = cx.encryption.customer_key();
+    let done = cx.gateway.objects.copy_part(target, number, &head, range, key).await.map_err(upload_error)?;
     let mut xml = XmlWriter::with_root("CopyPartResult");
     xml.text("LastModified", &date::iso(done.modified_ms)).etag(&done.etag);
     if let Some(sum) = &done.checksum {
@@ -146,6 +164,7 @@ pub(in crate::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3
     }
     xml.close("CopyPartResult");
     let mut response = xml_response(xml);
+    cx.report_encryption(&mut response, &done.encryption);
     tell_source(&cx, &mut response, source_permit.bucket(), &head).await?;
     Ok(response)
 }

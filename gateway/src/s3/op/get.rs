@@ -31,13 +31,16 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
         None => cx.gateway.overlay.open(&bucket, key, part, wanted).await,
         Some(name) => Box::pin(objects.open_version(&bucket, key, name, part)).await,
     };
-    let open = match open {
+    let mut open = match open {
         Ok(open) => open,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };
     cx.check_object(&open.head)?;
+    open.head.unlock(cx.encryption.customer_key())?;
+    let encryption = open.head.encryption();
     let (version, expiry) = (open.head.version.id, expiry(&cx, &bucket, &open.head).await?);
     let mut response = answer_read(&cx.request.headers, &cx.request.query, open)?;
+    cx.report_encryption(&mut response, &encryption);
     cx.tell_version(response.headers_mut(), &bucket, version).await?;
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
@@ -58,12 +61,14 @@ pub fn answer_read(headers: &HeaderMap, query: &Query, open: OpenObject) -> S3Re
 pub(in crate::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let part = prepare(&cx)?;
     let name = cx.version();
-    let head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, part).await {
+    let mut head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, part).await {
         Ok(head) => head,
         Err(error) => return Err(cx.missing(&bucket, error).await),
     };
     cx.check_object(&head)?;
+    head.unlock(cx.encryption.customer_key())?;
     let mut response = answer_head(&cx.request.headers, &cx.request.query, &head)?.0;
+    cx.report_encryption(&mut response, &head.encryption());
     cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
     set_expiry(response.headers_mut(), expiry(&cx, &bucket, &head).await?.as_deref());
     Ok(response)

@@ -29,8 +29,8 @@ pub use get::answer_read;
 use super::answer::{Running, S3Response};
 use super::conceal;
 use super::config::S3Config;
+use super::encryption::Requested;
 use super::error::{Code, S3Result};
-use super::headers::AES256;
 use super::keep_alive::{self, RequestDetails};
 use super::request::S3Request;
 use super::strict;
@@ -53,18 +53,23 @@ pub(super) async fn run(
     function: &'static Function,
 ) -> S3Result<S3Response> {
     let operation = request.operation;
-    let tells_encryption = config.disks_are_encrypted && operation.tells_encryption();
     let at = operation.may_take_long().then(|| RequestDetails {
         path: format!("/{}/{}", request.bucket, request.object),
         id: request.id.clone(),
         region: config.auth.region.clone(),
     });
-    let supported = strict::check(operation, &request.headers, config.disks_are_encrypted)
-        .and_then(|()| config.unknown.check(operation, &request.headers, &request.query));
+    let supported = strict::check(operation, &request.headers)
+        .and_then(|()| config.unknown.check(operation, &request.headers, &request.query))
+        .and_then(|()| Requested::of(operation, &request.headers, request.requester.is_confidential()));
     let cx = match Context::authorize(gateway, config, request).await {
         // As in S3, a denial comes before any complaint about the request.
         Err(error) if error.code == Code::AccessDenied => return Err(error),
-        authorized => supported.and(authorized)?,
+        authorized => {
+            let encryption = supported?;
+            let mut cx = authorized?;
+            cx.encryption = encryption;
+            cx
+        }
     };
     let permit = cx.permit().ok().cloned();
     let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
@@ -88,12 +93,8 @@ pub(super) async fn run(
         conceal::headers(&permit, &mut response);
         Ok(response)
     };
-    let mut response = match at {
-        Some(at) => keep_alive::respond(Box::pin(guarded), at).await?,
-        None => guarded.await?,
-    };
-    if tells_encryption {
-        set(response.headers_mut(), "x-amz-server-side-encryption", AES256);
+    match at {
+        Some(at) => keep_alive::respond(Box::pin(guarded), at).await,
+        None => guarded.await,
     }
-    Ok(response)
 }

@@ -10,6 +10,7 @@ use crate::domain::{
     Bucket, ChecksumAlgorithm, CompleteUpload, CreateUpload, DomainError, NamedPart, PutDone, UploadRef,
 };
 use crate::http::{date, percent};
+use crate::s3::encryption::upload_error;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::{self, CompletedPart, XmlWriter};
 use crate::s3::{S3Response, checksum, headers};
@@ -35,6 +36,8 @@ pub(in crate::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     acl::add(&cx, &mut stored).await?;
     tags::add(&cx, &mut stored)?;
     lock::add(&cx, &bucket, &mut stored).await?;
+    stored.set_encryption(cx.encryption_mode(&bucket).await?.as_ref());
+    let encryption = cx.gateway.objects.encryption_of_new(&stored);
     let (id, name) = owner(request);
     stored.set_initiator(Some(&Initiator { id: id.to_owned(), name: name.to_owned() }));
     let sum = checksum::of_upload(&request.headers)?;
@@ -45,6 +48,7 @@ pub(in crate::s3) async fn create(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     xml.text("Bucket", &request.bucket).text("Key", &key).text("UploadId", &upload.to_string());
     xml.close("InitiateMultipartUploadResult");
     let mut response = xml_response(xml);
+    cx.report_encryption(&mut response, &encryption);
     if let Some((algorithm, kind)) = sum {
         let headers = response.headers_mut();
         super::set(headers, "x-amz-checksum-algorithm", algorithm.name());
@@ -65,13 +69,16 @@ fn set_abort_rule(headers: &mut HeaderMap, rules: Option<&Lifecycle>, upload: &U
 
 pub(in crate::s3) async fn put_part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let number = cx.request.part_to_write()?;
-    let (checks, trailer) = cx.request.checks()?;
+    let (mut checks, trailer) = cx.request.checks()?;
+    checks.customer_key = cx.encryption.customer_key().cloned();
+    cx.check_not_blocked(&bucket).await?;
     let target = target(&cx, bucket)?;
     let length = checks.length.unwrap_or(u64::MAX);
-    let gateway = cx.gateway.clone();
+    let (gateway, report_encryption) = (cx.gateway.clone(), cx.encryption_reporter());
     let store = |body| gateway.objects.put_part(target, number, checks, body);
-    let done = with_body(cx, length, trailer, store).await?;
+    let done = with_body(cx, length, trailer, store, upload_error).await?;
     let mut response = empty(StatusCode::OK);
+    report_encryption(&mut response, &done.encryption);
     set_etag(response.headers_mut(), &done.etag);
     if let Some(sum) = &done.checksum {
         super::set(response.headers_mut(), checksum::header(sum.algorithm), &checksum::encode(&sum.value));
@@ -88,6 +95,9 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
     let after = u16::try_from(after).unwrap_or(MAX_PARTS).min(MAX_PARTS);
     let target = target(&cx, bucket)?;
     let listing = cx.gateway.objects.list_parts(&target, after, max).await?;
+    let mode = listing.metadata.encryption();
+    cx.encryption.check_optional_key(mode.as_ref())?;
+    let hides_checksums = cx.encryption.lacks_key(mode.as_ref());
     let mut xml = XmlWriter::with_root("ListPartsResult");
     let key = if url { percent::encode(&target.key, false) } else { target.key.clone() };
     xml.text("Bucket", &request.bucket).text("Key", &key).text("UploadId", &target.upload.to_string());
@@ -114,7 +124,7 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
             .text("LastModified", &date::iso(part.modified_ms))
             .etag(&part.etag)
             .value("Size", part.size);
-        if let Some(sum) = &part.checksum {
+        if let Some(sum) = part.checksum.as_ref().filter(|_| !hides_checksums) {
             xml.text(checksum::element(sum.algorithm), &checksum::encode(&sum.value));
         }
         xml.close("Part");
@@ -127,6 +137,7 @@ pub(in crate::s3) async fn list_parts(cx: Context, bucket: Arc<Bucket>) -> S3Res
 }
 
 pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+    cx.check_not_blocked(&bucket).await?;
     let target = target(&cx, bucket)?;
     let condition = cx.request.condition()?;
     let expected = checksum::of_complete(&cx.request.headers)?;
@@ -144,7 +155,7 @@ pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3R
     }
     let parts = xml::parse_complete(&cx.read_xml(MAX_BODY, false).await?)?;
     let named = parts.iter().find_map(|p| p.checksum.as_ref()).map(|(algorithm, _)| *algorithm);
-    if named.is_some() || kind.is_some() {
+    if named.is_some() || kind.is_some() || cx.encryption.customer_key().is_some() {
         check_upload(&cx, &target, named, kind).await?;
     }
     let parts = parts.into_iter().map(|part| named_part(part, named)).collect::<S3Result<Vec<_>>>()?;
@@ -156,10 +167,12 @@ pub(in crate::s3) async fn complete(mut cx: Context, bucket: Arc<Bucket>) -> S3R
     let mut xml = XmlWriter::with_root("CompleteMultipartUploadResult");
     xml.text("Location", &cx.request.url).text("Bucket", &cx.request.bucket).text("Key", &key);
     xml.etag(&done.etag);
-    write_checksum(&mut xml, done.checksum.as_ref(), count);
+    let sum = done.checksum.as_ref().filter(|_| !cx.encryption.lacks_key(done.encryption.mode.as_ref()));
+    write_checksum(&mut xml, sum, count);
     xml.close("CompleteMultipartUploadResult");
     let mut response = xml_response(xml);
-    set_checksum(response.headers_mut(), done.checksum.as_ref(), count);
+    cx.report_encryption(&mut response, &done.encryption);
+    set_checksum(response.headers_mut(), sum, count);
     set_new_version(response.headers_mut(), done.version);
     if let Some(rules) = rules {
         set_expiry(response.headers_mut(), expiry(&cx, &rules, &bucket, &key, &done).await.as_deref());
@@ -186,18 +199,20 @@ async fn expiry(
     lifecycle::expiry(rules, key, written, head.ok()?.metadata())
 }
 
-/// Refuses a checksum type, or part checksums of an algorithm, that differ from the upload's.
+/// Refuses a customer key, a checksum type, or part checksums of an algorithm, that differ from the upload's.
 async fn check_upload(
     cx: &Context,
     target: &UploadRef,
     of_parts: Option<ChecksumAlgorithm>,
     kind: Option<ChecksumKind>,
 ) -> S3Result<()> {
-    let found = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
+    let listing = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
         // An earlier try may have completed it, and its answer got lost.
         Err(DomainError::NoSuchUpload { .. }) => return Ok(()),
-        listing => listing?.upload.checksum,
+        listing => listing?,
     };
+    cx.encryption.check_optional_key(listing.metadata.encryption().as_ref())?;
+    let found = listing.upload.checksum;
     let mismatch = |code, what: &str| {
         let text = format!(
             "The checksum {what} in this request differs from the one that the upload was created with."

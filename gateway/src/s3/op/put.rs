@@ -13,7 +13,7 @@ use crate::domain::{
     Body, BodyError, BodyFault, Bucket, ChecksumAlgorithm, ChecksumRequest, DomainError, Expected, Gateway,
     PutObject, USUAL_CHECKSUM,
 };
-use crate::s3::error::S3Result;
+use crate::s3::error::{S3Error, S3Result};
 use crate::s3::request::S3Request;
 use crate::s3::{S3Response, headers};
 use bytes::Bytes;
@@ -31,24 +31,26 @@ pub(in crate::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     acl::add(&cx, &mut stored).await?;
     tags::add(&cx, &mut stored)?;
     lock::add(&cx, &bucket, &mut stored).await?;
+    stored.set_encryption(cx.encryption_mode(&bucket).await?.as_ref());
     let condition = cx.request.condition()?;
     let (mut checks, trailer) = cx.request.checks()?;
+    checks.customer_key = cx.encryption.customer_key().cloned();
     // Forms name the algorithm under this name, with or without a value.
-    let algorithm = cx
-        .request
-        .header("x-amz-checksum-algorithm")?
-        .and_then(ChecksumAlgorithm::by_name)
-        .unwrap_or(USUAL_CHECKSUM);
-    checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
+    let named = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
+    // An SSE-C object gets no checksum unasked: the customer's key does not cover it.
+    if let Some(algorithm) = named.or(checks.customer_key.is_none().then_some(USUAL_CHECKSUM)) {
+        checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
+    }
     // Until here nothing of the body was read: a refusal comes before it.
     let (waits, length) = (is_waiting(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let put = PutObject { bucket, key, metadata: stored, checks };
-    let gateway = cx.gateway.clone();
+    let (gateway, report_encryption) = (cx.gateway.clone(), cx.encryption_reporter());
     let store = |body| gateway.overlay.put_if(put, condition, waits, body);
-    let done = with_body(cx, length, trailer, store).await?;
+    let done = with_body(cx, length, trailer, store, S3Error::from).await?;
     let mut response = empty(StatusCode::OK);
     set_etag(response.headers_mut(), &done.etag);
+    report_encryption(&mut response, &done.encryption);
     set_new_version(response.headers_mut(), done.version);
     set_checksum(response.headers_mut(), done.checksum.as_ref(), 0);
     let written = (done.size, done.modified_ms);
@@ -63,6 +65,7 @@ pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
     length: u64,
     trailer: Option<TrailerSink>,
     store: impl FnOnce(Body) -> F,
+    to_s3_error: fn(DomainError) -> S3Error,
 ) -> S3Result<T> {
     let (waits, permit) = (is_waiting(&cx.request), cx.permit()?.clone());
     let (body, rest) = shared(cx.request.into_body(length, trailer));
@@ -70,7 +73,7 @@ pub(super) async fn with_body<T, F: Future<Output = Result<T, DomainError>>>(
     if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DROPPED {
         while let Some(Ok(_)) = stream::poll_fn(|task| rest.lock().poll_next_unpin(task)).next().await {}
     }
-    Ok(done?)
+    done.map_err(to_s3_error)
 }
 
 /// The body, with an error in place of its end if the write is no longer allowed by then.
@@ -101,6 +104,9 @@ fn is_refusal(error: &DomainError) -> bool {
         DomainError::PreconditionFailed { .. }
             | DomainError::NoSuchKey { .. }
             | DomainError::Conflict
+            | DomainError::CustomerKeyMissing
+            | DomainError::CustomerKeyWrong
+            | DomainError::CustomerKeyUnexpected
             | DomainError::QuotaExceeded { .. }
     )
 }
