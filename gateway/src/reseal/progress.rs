@@ -1,0 +1,86 @@
+//! The progress of a conversion or a rotation, as every gateway reports it. It is stored as JSON in the lease.
+
+use hayloft_common::id::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// What the cluster is doing about its keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    #[default]
+    Idle,
+    /// Rows are being sealed under the newest key. The earlier keys are retired at the end.
+    Rows,
+    /// The blocks of objects from before the conversion are being encrypted.
+    Blocks,
+    /// Everything is encrypted. The nodes are releasing the plain blocks, and will then be told to compact their disks.
+    Cleanup,
+}
+
+impl Stage {
+    /// Whether all data is encrypted under the newest key, if the cluster has one.
+    pub fn is_done(self) -> bool {
+        matches!(self, Self::Idle | Self::Cleanup)
+    }
+}
+
+/// Rows and their encoded size in [`Stage::Rows`]. Otherwise object versions or parts, and the size of their data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Amount {
+    pub(super) fn add(&mut self, more: Self) {
+        self.count = self.count.saturating_add(more.count);
+        self.bytes = self.bytes.saturating_add(more.bytes);
+    }
+
+    pub(super) fn subtract(&mut self, less: Self) {
+        self.count = self.count.saturating_sub(less.count);
+        self.bytes = self.bytes.saturating_sub(less.bytes);
+    }
+}
+
+/// Why a stage cannot end yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wait {
+    /// Writes under the earlier keys may still be in flight. This lasts 20 seconds.
+    WritesInFlight,
+    LayoutChange,
+    /// A storage node is down, or lacks a complete copy of one of its partitions.
+    Node {
+        node: NodeId,
+        reason: String,
+    },
+    /// Open multipart uploads have parts that are not encrypted. They must be completed or aborted.
+    Uploads {
+        parts: Amount,
+    },
+    /// Object versions could not be encrypted. [`Progress::skipped`] names them.
+    Objects {
+        count: u64,
+    },
+}
+
+/// What the last round had to leave as it is: rows that are forged or corrupt, and versions whose data cannot be read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Skipped {
+    /// A row counts once for each node that holds it.
+    pub count: u64,
+    /// The first few, each with its reason. They contain object keys, which are users' text.
+    pub examples: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub stage: Stage,
+    pub done: Amount,
+    /// An estimate. `None` until the nodes have counted.
+    pub remaining: Option<Amount>,
+    /// Empty while the work proceeds.
+    pub waiting: Vec<Wait>,
+    pub skipped: Skipped,
+    /// An error of the current or the previous round. The work is retried.
+    pub last_error: Option<String>,
+}
