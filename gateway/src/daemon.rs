@@ -17,6 +17,7 @@ use crate::layout::LayoutManager;
 use crate::lifecycle;
 use crate::limits::DomainConfig;
 use crate::migration::fill;
+use crate::reseal::Resealer;
 use crate::s3::unknown::Unknown;
 use crate::s3::{S3Api, S3Config};
 use crate::s3_client::S3Connector;
@@ -77,12 +78,15 @@ pub struct Core {
     pub env: Env,
     pub gateway: Arc<Gateway>,
     pub membership: Arc<Membership>,
+    pub resealer: Arc<Resealer>,
+    /// The ports count their requests here, and background work yields to them.
+    traffic: Arc<Traffic>,
 }
 
 /// How long a gateway that starts may wait for a layout before it opens the S3 port.
 const LAYOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts what lies below the ports: transport, gossip, domain.
+/// Starts what lies below the ports: transport, gossip, domain, and the pass that converts and rotates.
 pub fn start(parts: Parts) -> Core {
     let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
     let member = Member::with_trust(trust, Role::Gateway);
@@ -98,8 +102,15 @@ pub fn start(parts: Parts) -> Core {
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
     let store = Arc::new(ClusterStore::with_limits(cluster, domain.block_relay, late, polls));
     let env = Env { clock, ..env };
+    let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
     let gateway = Gateway::with_clock(env.clone(), order, store, domain);
-    Core { env, gateway, membership }
+    let resealer = Resealer::start(&env, &gateway, membership.clone(), answered(&traffic), planted);
+    Core { env, gateway, membership, resealer, traffic }
+}
+
+fn answered(traffic: &Arc<Traffic>) -> lifecycle::Answered {
+    let traffic = traffic.clone();
+    Arc::new(move || traffic.requests.load(Ordering::Relaxed))
 }
 
 /// The cluster's time: a gateway is stateless and stands anywhere, so its own clock is the one most likely wrong. What
@@ -225,7 +236,7 @@ pub async fn run(
         limits: config.limits.clone(),
         proxies: config.trusted_proxies(),
         metrics: metrics.clone(),
-        traffic: Arc::default(),
+        traffic: core.traffic.clone(),
         announcer,
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
@@ -240,8 +251,7 @@ pub async fn run(
     let auth = setup.auth.clone();
     let s3 = S3Api::new(core.gateway.clone(), core.env.clone(), setup.clone());
     let s3 = WithSts::new(s3, core.gateway.clone(), core.env.clone(), &auth);
-    let traffic = ports.traffic.clone();
-    let answered = Arc::new(move || traffic.requests.load(Ordering::Relaxed));
+    let answered = answered(&core.traffic);
     env.spawn("lifecycle", lifecycle::watch(Arc::downgrade(&core.gateway), core.env.clone(), answered));
     core.gateway.overlay.set_connector(Arc::new(S3Connector::new(core.env.clone())));
     env.spawn(

@@ -22,6 +22,7 @@ pub use crate::items::answer::Claimed;
 pub use crate::items::error::ItemError;
 pub use crate::items::types::*;
 pub use crate::objects::Objects;
+pub use crate::objects::convert::Conversion;
 pub use crate::objects::encryption::{EncryptionStatus, RequestedEncryption};
 pub use crate::objects::get::OpenObject;
 pub use crate::objects::parts::USUAL_CHECKSUM;

@@ -26,6 +26,7 @@ pub mod limits;
 pub mod migration;
 mod objects;
 mod overlay;
+pub mod reseal;
 mod rows;
 pub mod s3;
 pub mod s3_client;

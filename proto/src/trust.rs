@@ -155,6 +155,13 @@ impl Trust {
         self.state.read(|state| state.roster.as_ref().map(|roster| roster.key_state()).unwrap_or_default())
     }
 
+    /// Completes when [`Trust::key_state`] is no longer `known`.
+    pub async fn key_state_changed(&self, known: KeyState) {
+        self.state
+            .wait_for(|state| state.roster.as_ref().is_some_and(|roster| roster.key_state() != known))
+            .await;
+    }
+
     /// Shares the cluster's keys with the gateways that have joined, if this member has them.
     pub(crate) fn share_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
         let Some((roster, key)) = self.roster().zip(self.key()) else { return Ok(()) };

@@ -2,7 +2,7 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, k2v, membership, operate, sync, table,
+    Message, block, bridge, cas, decode, encode, k2v, membership, operate, reseal, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -64,6 +64,7 @@ fn messages_and_replies_keep_their_form() {
         operate::RetryBlocks,
         operate::TakeSnapshot,
         operate::ReadFindings,
+        reseal::ScanRows,
         sync::ReadAhead,
         sync::ReadTotals,
         sync::ReadLeaves,

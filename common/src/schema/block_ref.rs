@@ -3,7 +3,7 @@
 //! A reference is placed by the block's hash, so it is on the nodes that hold the block. Its deletion is permanent (a two-phase set),
 //! because a deleted version id is never used again.
 
-use super::{ObjectRow, PartRow, Row, RowError, Slot, TableId, index_partition_key, rule};
+use super::{ObjectRow, ObjectVersion, PartRow, Row, RowError, Slot, TableId, index_partition_key, rule};
 use crate::codec::Format;
 use crate::hash::Hash;
 use crate::id::{BucketId, UploadId, VersionId};
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRefRow {
     pub block: Hash,
+    /// [`ObjectVersion::blocks_id`], or the id of a part.
     pub version: VersionId,
     /// When the reference was made, in milliseconds by the writer's wall clock: uncommitted versions are
     /// looked for by age.
@@ -28,19 +29,40 @@ pub struct BlockRefRow {
 pub enum BlockOwner {
     Object { bucket: BucketId, shard: u16, key: String },
     Part { bucket: BucketId, shard: u16, key: String, upload: UploadId, number: u16 },
+    // An object version whose blocks were replaced by encrypted ones. Its references carry its `blocks_id`, which locates no row.
+    Converted { bucket: BucketId, shard: u16, key: String, version: VersionId },
 }
 
 impl BlockOwner {
+    /// The owner that the references of `version` name, if `row` holds that version.
+    pub fn of_version(row: &ObjectRow, version: &ObjectVersion) -> Self {
+        let (bucket, shard, key) = (row.bucket, row.shard, row.key.clone());
+        match version.extension.blocks_id {
+            None => Self::Object { bucket, shard, key },
+            Some(_) => Self::Converted { bucket, shard, key, version: version.id },
+        }
+    }
+
+    /// The id of the version whose references carry `blocks_id`.
+    pub fn version(&self, blocks_id: VersionId) -> VersionId {
+        match self {
+            Self::Object { .. } | Self::Part { .. } => blocks_id,
+            Self::Converted { version, .. } => *version,
+        }
+    }
+
     pub fn partition_key(&self) -> Vec<u8> {
-        let (Self::Object { bucket, shard, .. } | Self::Part { bucket, shard, .. }) = self;
+        let (Self::Object { bucket, shard, .. }
+        | Self::Part { bucket, shard, .. }
+        | Self::Converted { bucket, shard, .. }) = self;
         index_partition_key(bucket, *shard)
     }
 
-    /// The table of the row that decides over one of its versions, and that row's sort key.
-    pub fn row(&self, version: VersionId) -> (TableId, Vec<u8>) {
+    /// The table of the row that decides over the references that carry `blocks_id`, and that row's sort key.
+    pub fn row(&self, blocks_id: VersionId) -> (TableId, Vec<u8>) {
         match self {
-            Self::Object { key, .. } => {
-                let slot = version.slot().unwrap_or(Slot::Null);
+            Self::Object { key, .. } | Self::Converted { key, .. } => {
+                let slot = self.version(blocks_id).slot().unwrap_or(Slot::Null);
                 (TableId::Object, ObjectRow::sort_key_of(key, slot))
             }
             Self::Part { key, upload, number, .. } => {
@@ -82,7 +104,9 @@ impl Row for BlockRefRow {
     }
 
     fn validate(&self) -> Result<(), RowError> {
-        let (BlockOwner::Object { key, .. } | BlockOwner::Part { key, .. }) = &self.owner;
+        let (BlockOwner::Object { key, .. }
+        | BlockOwner::Part { key, .. }
+        | BlockOwner::Converted { key, .. }) = &self.owner;
         rule(Self::TABLE, key.len() <= limits::MAX_OBJECT_KEY, "owner's key length")
     }
 }

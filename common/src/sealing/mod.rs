@@ -11,10 +11,11 @@ mod tests;
 
 use crate::codec::{self, CodecError};
 use crate::crypt::{Generation, Keys, Rejection};
+use crate::hash::Hash;
 use crate::planted::PlantedBug;
 use crate::schema::{
     AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow, ObjectRow,
-    PartRow, Row, SettingsRow, TableId, UploadRow,
+    PartRow, Row, SettingsRow, TableId, UploadRow, place_of,
 };
 use serde::Serialize;
 
@@ -151,6 +152,11 @@ pub fn open_row(keys: &Keys, requested: &Requested<'_>, bytes: &mut Vec<u8>) -> 
         }
         Ok(())
     })
+}
+
+/// The hash by which the layout places an encoded row.
+pub fn place_of_row(table: TableId, row: &[u8]) -> Result<Hash, CodecError> {
+    with_row!(table, R => Ok(place_of(&codec::decode::<R>(row)?.partition_key())))
 }
 
 /// [`Sealable::generation`] of an encoded row.

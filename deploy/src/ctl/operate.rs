@@ -446,6 +446,9 @@ fn block_details(node: &str, info: &BlockDetails) -> String {
         let deleted = if version.ref_deleted { " (deleted)" } else { "" };
         let owner = match &version.owner {
             BlockOwner::Object { bucket, key, .. } => format!("object {key} of bucket {bucket}"),
+            BlockOwner::Converted { bucket, key, version, .. } => {
+                format!("encrypted blocks of version {version} of object {key} of bucket {bucket}")
+            }
             BlockOwner::Part { bucket, key, upload, number, .. } => {
                 format!("part {number} of upload {upload} of {key} in bucket {bucket}")
             }

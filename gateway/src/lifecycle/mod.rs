@@ -9,6 +9,7 @@ mod ages;
 mod pace;
 
 pub use pace::Answered;
+pub(crate) use pace::Pace;
 
 use crate::domain::{
     Bucket, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, UploadEntry,
@@ -22,7 +23,6 @@ use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::LIFECYCLE_LEASE;
 use hayloft_common::schema::setting::{Aged, Lifecycle, Setting as _, Tag};
-use pace::Pace;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;

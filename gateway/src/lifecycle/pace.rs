@@ -1,4 +1,4 @@
-//! Throttling of lifecycle rounds. While the gateway is serving clients, a round works for a fifth of the time and with less
+//! Throttling of lifecycle rounds and of the encryption pass. While the gateway is serving clients, a round works for a fifth of the time and with less
 //! concurrency. While the gateway is idle, it works for four fifths.
 
 use hayloft_common::env::Env;
@@ -18,7 +18,7 @@ const LOAD_WINDOW: Duration = Duration::from_secs(1);
 pub type Answered = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// A duty-cycle throttle that adapts to client load.
-pub(super) struct Pace {
+pub(crate) struct Pace {
     env: Env,
     answered: Answered,
     /// The start of the current window, and the request count at that time.
@@ -30,7 +30,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(env: &Env, answered: &Answered) -> Self {
+    pub(crate) fn new(env: &Env, answered: &Answered) -> Self {
         let now = env.now();
         Self {
             env: env.clone(),
@@ -41,12 +41,12 @@ impl Pace {
         }
     }
 
-    pub(super) fn at_once(&self) -> usize {
+    pub(crate) fn at_once(&self) -> usize {
         if self.is_idle { AT_ONCE.1 } else { AT_ONCE.0 }
     }
 
     /// Sleeps in proportion to the time spent working since the last sleep.
-    pub(super) async fn rest(&mut self) {
+    pub(crate) async fn rest(&mut self) {
         let (now, (since, before)) = (self.env.now(), self.counted);
         let passed = now.saturating_sub(since);
         if passed >= LOAD_WINDOW {

@@ -57,6 +57,8 @@ impl Plan for RemoveVersion<'_> {
         let Self { objects, bucket, name, deletion, only, .. } = *self;
         let stored = match objects.stored_under(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
+            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            Err(error) if write.was_tried() => return Err(DomainError::outcome_unknown(error)),
             Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
         };
         write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());

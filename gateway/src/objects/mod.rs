@@ -11,6 +11,7 @@ mod bucket;
 mod checksums;
 mod commit;
 pub(crate) mod complete;
+pub(crate) mod convert;
 mod copy;
 mod delete;
 mod delete_batch;

@@ -5,7 +5,7 @@ use super::types::{Deletion, VersionName};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{BlockOwner, PartRow, Row as _, UploadRow, UploadState};
+use hayloft_common::schema::{BlockOwner, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
 
 /// The result of purging a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,18 +19,32 @@ pub enum PurgedVersion {
 }
 
 impl Objects {
-    /// Deletes the object or aborts the upload that `version` belongs to, provided that it still does. An object that
+    /// Whether an object's version still has the blocks whose references carry `blocks_id`. It loses them when it is encrypted.
+    pub(crate) async fn has_blocks(
+        &self,
+        blocks_id: VersionId,
+        owner: &BlockOwner,
+    ) -> Result<bool, DomainError> {
+        let row: Option<ObjectRow> = self.rows.read(owner.partition_key(), owner.row(blocks_id).1).await?;
+        Ok(row.as_ref().and_then(ObjectRow::live).is_some_and(|live| live.blocks_id() == blocks_id))
+    }
+
+    /// Deletes the object or aborts the upload whose references carry `version`, provided that they still do. An object that
     /// is overwritten concurrently survives.
     pub async fn purge_version(
         &self,
         version: VersionId,
         owner: &BlockOwner,
     ) -> Result<PurgedVersion, DomainError> {
-        if let (Some(_), BlockOwner::Object { bucket, key, .. }) = (version.slot(), owner) {
-            return self.purge_kept(*bucket, key, version).await;
-        }
         match owner {
-            BlockOwner::Object { bucket, shard, key } => {
+            BlockOwner::Object { bucket, shard, key } | BlockOwner::Converted { bucket, shard, key, .. } => {
+                if !self.has_blocks(version, owner).await? {
+                    return Ok(PurgedVersion::Gone);
+                }
+                let version = owner.version(version);
+                if version.slot().is_some() {
+                    return self.purge_kept(*bucket, key, version).await;
+                }
                 let done = self.delete_if_still(*bucket, *shard, key, version).await?;
                 Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
             }

@@ -67,6 +67,10 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan f
             Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
             None => Ok(None),
         };
+        if let (Err(error), true) = (&stored, write.was_tried()) {
+            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            return Err(DomainError::outcome_unknown(error));
+        }
         let rows = stored.and_then(|stored| {
             write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
             changed(bucket, key, name, (write, stored), &self.change)

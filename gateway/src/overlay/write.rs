@@ -110,11 +110,12 @@ impl Overlay {
         version: VersionId,
         owner: &BlockOwner,
     ) -> Result<PurgedVersion, DomainError> {
-        if let BlockOwner::Object { bucket, key, .. } = owner
+        if let BlockOwner::Object { bucket, key, .. } | BlockOwner::Converted { bucket, key, .. } = owner
             && let Some(origin) = self.origin_in(&*self.control.settings(*bucket).await?)?
+            && self.objects.has_blocks(version, owner).await?
         {
             let bucket = Bucket { name: bucket.to_string(), row: self.control.bucket_row(*bucket).await? };
-            self.record_deletions(&bucket, &origin, key, &[VersionName::of(version)]).await?;
+            self.record_deletions(&bucket, &origin, key, &[VersionName::of(owner.version(version))]).await?;
         }
         self.objects.purge_version(version, owner).await
     }

@@ -6,7 +6,8 @@ use super::replica::Replica;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ManifestRow, ObjectRow, PartRow, PartState, Row, UploadRow, index_partition_key,
+    BlockOwner, BlockRefRow, ManifestRow, ObjectRow, ObjectVersion, PartRow, PartState, Row, UploadRow,
+    index_partition_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_storage::tables::queue::{Kind, Work};
@@ -76,7 +77,9 @@ impl State {
     fn has(&self, owner: &BlockOwner, version: VersionId) -> Option<bool> {
         let (base, (_, sort_key)) = (owner.partition_key(), owner.row(version));
         let live = match owner {
-            BlockOwner::Object { .. } => self.settled::<ObjectRow>(&base, &sort_key)?.live().map(|v| v.id),
+            BlockOwner::Object { .. } | BlockOwner::Converted { .. } => {
+                self.settled::<ObjectRow>(&base, &sort_key)?.live().map(ObjectVersion::blocks_id)
+            }
             BlockOwner::Part { .. } => self.settled::<PartRow>(&base, &sort_key)?.live().map(|v| v.id),
         };
         Some(live == Some(version))
@@ -86,9 +89,9 @@ impl State {
     fn is_committed(&self, owner: &BlockOwner, version: VersionId) -> bool {
         let (base, (_, sort_key)) = (owner.partition_key(), owner.row(version));
         self.replicas.iter().any(|replica| match owner {
-            BlockOwner::Object { .. } => {
+            BlockOwner::Object { .. } | BlockOwner::Converted { .. } => {
                 let row: Option<ObjectRow> = replica.row(&base, &sort_key);
-                row.is_some_and(|row| row.live().is_some_and(|live| live.id == version))
+                row.is_some_and(|row| row.live().is_some_and(|live| live.blocks_id() == version))
             }
             BlockOwner::Part { .. } => {
                 let row: Option<PartRow> = replica.row(&base, &sort_key);

@@ -11,6 +11,7 @@ pub mod k2v;
 pub mod membership;
 mod newer;
 pub mod operate;
+pub mod reseal;
 mod rows;
 pub mod sync;
 pub mod table;

@@ -11,6 +11,7 @@ mod k2v;
 mod membership;
 mod operate;
 mod repair_row;
+mod reseal;
 mod roster;
 mod sync;
 mod table;
@@ -134,6 +135,9 @@ answers! {
         ReadHeads => read_heads,
         ReadRenewals => read_renewals,
         AreQueued => are_queued,
+    }
+    reseal {
+        ScanRows => scan_rows,
     }
     operate {
         ListWorkers => list_workers,

@@ -6,6 +6,7 @@ use crate::commit::Job;
 use crate::node::Rows;
 use crate::tables::{Tables, with_row};
 use hayloft_common::codec;
+use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::Row as _;
@@ -42,17 +43,22 @@ impl Service {
     /// Once all nodes know a generation, no row of an earlier one can be added or restamped, so a rotation that has sealed all existing
     /// rows again is complete (`common/docs/encryption.md`, "Conversion and rotation").
     pub(super) fn check_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
-        let newest = self.node.control.cluster.key_state().newest;
         for row in rows {
             let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
             let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;
             self.node.control.check_place(&Hash::of(&key))?;
-            if let Some(generation) = generation.filter(|generation| *generation != newest) {
-                let reason = format!("the node uses key generation {newest}, and the request {generation}");
-                return Err(RpcError::StaleKeys { reason });
-            }
+            generation.map_or(Ok(()), |generation| self.check_generation(generation))?;
         }
         Ok(())
+    }
+
+    pub(super) fn check_generation(&self, generation: Generation) -> Result<(), RpcError> {
+        let newest = self.node.control.cluster.key_state().newest;
+        if generation == newest {
+            return Ok(());
+        }
+        let reason = format!("the node uses key generation {newest}, and the request {generation}");
+        Err(RpcError::StaleKeys { reason })
     }
 
     pub(super) async fn read_row(&self, Request { message: request, .. }: Request<ReadRow>) -> Answer {

@@ -30,8 +30,11 @@ pub(super) fn check(
         return Ok(());
     }
     let goes_on = |row: &ObjectRow| {
-        let other = row.live().filter(|other| (&other.etag, other.size) == (&version.etag, version.size));
-        other.is_some_and(|other| lock_of(other) == lock)
+        row.live().is_some_and(|other| {
+            // Sealing hides the ETag, and the stored row may not be sealed yet.
+            let is_same = other.etag == version.etag || other.generation() != version.generation();
+            is_same && other.size == version.size && lock_of(other) == lock
+        })
     };
     let why = match new.live().filter(|new| new.id == version.id) {
         Some(same) if lock.allows_retention(lock_of(same).retention, now_ms, true) => None,

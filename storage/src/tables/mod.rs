@@ -29,6 +29,7 @@ pub mod reaction;
 pub mod read;
 pub mod recount;
 mod remove;
+pub mod scan;
 pub mod stored;
 
 pub use apply::Applied;

@@ -159,7 +159,8 @@ impl React for ObjectRow {
 
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
         let old = old.filter(|old| !old.is_kept_apart());
-        let gone = old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.id != v.id));
+        let gone =
+            old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.blocks_id() != v.blocks_id()));
         let Some(gone) = gone else { return Vec::new() };
         let Some(detail) = &gone.detail else { return Vec::new() };
         let (blocks, manifest_chunks) = match &detail.data {
@@ -167,8 +168,8 @@ impl React for ObjectRow {
             ObjectData::Blocks(blocks) => (distinct(blocks.iter().map(|b| b.hash)), 0),
             ObjectData::Manifest { chunk_offsets, .. } => (Vec::new(), chunk_offsets.len() as u32),
         };
-        let owner = BlockOwner::Object { bucket: new.bucket, shard: new.shard, key: new.key.clone() };
-        vec![Work::DropVersion { version: gone.id, owner, blocks, manifest_chunks }]
+        let owner = BlockOwner::of_version(new, gone);
+        vec![Work::DropVersion { version: gone.blocks_id(), owner, blocks, manifest_chunks }]
     }
 }
 

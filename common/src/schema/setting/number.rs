@@ -45,6 +45,10 @@ numbers! {
     TRANSITION_MINIMUM = 10_012,
     /// The result of the last probe or verification of a migration.
     MIGRATION_FINDINGS = 10_014,
+    /// The lease of the gateway that seals rows under a new key. This and the next are stored under the bucket id zero.
+    RESEAL_LEASE = 10_020,
+    /// The lease of the gateway that encrypts the blocks of a converted cluster, and the record that it has finished.
+    CONVERSION_LEASE = 10_021,
 }
 
 /// One lease for each gateway that takes part in a migration.

@@ -13,9 +13,10 @@
 //! "References of uncommitted versions".
 
 use super::drop_versions::note;
+use super::kept_versions::{fates, kept_key};
 use super::queue_reader::{Most, QueueReader, Turn};
 use super::references::{drop_manifests, drop_references, finish};
-use super::version_liveness::{Commit, Subject, committed, no_quorum};
+use super::version_liveness::{Commit, Fate, Subject, committed, no_quorum};
 use crate::commit::Job;
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -96,7 +97,8 @@ async fn check(
         live.iter().map(|reference| reference.subject.clone()).collect::<BTreeSet<_>>().into_iter().collect();
     let (commits, failed) = committed(node, &subjects).await?;
     note(node, report, failed);
-    let commits: BTreeMap<Subject, Commit> = subjects.into_iter().zip(commits).collect();
+    let mut commits: BTreeMap<Subject, Commit> = subjects.into_iter().zip(commits).collect();
+    fence(node, report, &mut commits).await?;
     let mut abandoned = Vec::new();
     for reference in live {
         match commits.get(&reference.subject) {
@@ -117,6 +119,30 @@ async fn check(
     finished.extend(drop_abandoned(node, report, abandoned).await?);
     report.count(finished.len() as u64, 0);
     finish(node, finished).await
+}
+
+/// Confirms that abandoned versions with a row of their own cannot return. The object's row may still hold one whose own row was replaced
+/// by a failed write, such as an attempt to encrypt its blocks, and the next write that builds on it would bring the version back.
+async fn fence(
+    node: &Arc<Node>,
+    report: &Report,
+    commits: &mut BTreeMap<Subject, Commit>,
+) -> Result<(), WorkerError> {
+    let doubtful = commits
+        .iter()
+        .filter(|(subject, commit)| **commit == Commit::Abandoned && kept_key(subject).is_some());
+    let doubtful: Vec<Subject> = doubtful.map(|(subject, _)| subject.clone()).collect();
+    if doubtful.is_empty() {
+        return Ok(());
+    }
+    let (fates, failed) = fates(node, &doubtful).await?;
+    note(node, report, failed);
+    for (subject, fate) in doubtful.into_iter().zip(fates) {
+        if fate != Fate::Gone {
+            commits.insert(subject, Commit::Unsettled);
+        }
+    }
+    Ok(())
 }
 
 /// The references that are live here, and the entries of those that are not.

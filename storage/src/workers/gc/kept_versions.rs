@@ -3,7 +3,7 @@
 //! A tombstone of the version's row is no proof: the deletion that wrote it may have failed and reached only this node, while other
 //! nodes continue to update the version. Every change to a key's retained versions is a conditional write of the object's row
 //! (`common/docs/versions.md`). This module therefore uses such a write both to read the state and to fence it: afterwards, no
-//! operation that began earlier can restore the version.
+//! operation that began earlier can restore the version. The same holds for the blocks of a version that were replaced by encrypted ones.
 
 use super::version_liveness::{Fate, Subject, read_and_write_back, superseded};
 use crate::node::Node;
@@ -11,7 +11,7 @@ use crate::workers::WorkerError;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::codec;
-use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, Row as _, TableId};
+use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, ObjectVersion, Row as _, TableId};
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::cas::{Operation, StepOutcome};
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -46,9 +46,10 @@ pub(super) async fn fates(
 }
 
 /// The key of the object of which it is a kept version.
-fn kept_key(subject: &Subject) -> Option<&str> {
+pub(super) fn kept_key(subject: &Subject) -> Option<&str> {
+    let is_kept = subject.owner.version(subject.version).slot().is_some();
     match &subject.owner {
-        BlockOwner::Object { key, .. } if subject.version.slot().is_some() => Some(key),
+        BlockOwner::Object { key, .. } | BlockOwner::Converted { key, .. } if is_kept => Some(key),
         _ => None,
     }
 }
@@ -72,7 +73,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             _ => None,
         };
         let brought = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
-        let id = |row: &ObjectRow| row.live().map(|version| version.id);
+        let id = |row: &ObjectRow| row.live().map(ObjectVersion::blocks_id);
         let is_wanted = brought.as_ref().or(kept.as_ref()).and_then(id) == Some(subject.version);
         let fate = if is_wanted { Fate::Wanted } else { Fate::Gone };
         let Some(kept) = kept else {

@@ -319,6 +319,13 @@ async fn look_up(
                 idle.push(queued);
                 continue;
             };
+            // Without the authenticated deletion, any one node could bring back the authentic row that it replaced.
+            let is_signed =
+                matches!(table, TableId::Key | TableId::AdminToken | TableId::Bucket | TableId::Settings);
+            if is_signed && node.control.cluster.key_state().is_encrypted() {
+                idle.push(queued);
+                continue;
+            }
             // Who can't be asked about it may hold something newer.
             if !node.control.cluster.all_know(table) {
                 continue;

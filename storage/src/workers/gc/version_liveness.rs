@@ -19,7 +19,7 @@ use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockOwner, ObjectRow, PartRow, Row, RowError, TableId};
+use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectVersion, PartRow, Row, RowError, TableId};
 use hayloft_common::stamp::HybridClock;
 use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::cas;
@@ -35,7 +35,7 @@ use std::time::Duration;
 /// Questions under way at once.
 const PARALLEL: usize = 16;
 
-/// A version and who decides on it.
+/// A version, by the id that its references carry, and who decides on it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subject {
     pub(super) version: VersionId,
@@ -93,14 +93,14 @@ impl RowAddress {
     }
 }
 
-/// A row that holds one version.
+/// A row that holds one version. A version whose blocks were replaced counts as another one.
 trait Versioned: Row {
     fn version(&self) -> Option<VersionId>;
 }
 
 impl Versioned for ObjectRow {
     fn version(&self) -> Option<VersionId> {
-        self.live().map(|version| version.id)
+        self.live().map(ObjectVersion::blocks_id)
     }
 }
 
@@ -434,9 +434,7 @@ impl Began {
 mod tests {
     use super::*;
     use hayloft_common::id::BucketId;
-    use hayloft_common::schema::{
-        ObjectData, ObjectDetail, ObjectMetadata, ObjectState, ObjectVersion, VersionExtension,
-    };
+    use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectState, VersionExtension};
     use hayloft_common::stamp::Stamp;
 
     #[expect(clippy::unnecessary_wraps, reason = "as a node answers")]

@@ -140,10 +140,10 @@ async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Res
 /// Whether the row that decides over a version still has it.
 async fn is_wanted(node: &Arc<Node>, owner: &BlockOwner, version: VersionId) -> Result<bool, WorkerError> {
     match owner {
-        BlockOwner::Object { bucket, shard, .. } => {
+        BlockOwner::Object { bucket, shard, .. } | BlockOwner::Converted { bucket, shard, .. } => {
             let (_, sort_key) = owner.row(version);
             let row: Option<ObjectRow> = read(node, index_partition_key(bucket, *shard), sort_key).await?;
-            Ok(row.is_some_and(|row| row.live().is_some_and(|v| v.id == version)))
+            Ok(row.is_some_and(|row| row.live().is_some_and(|v| v.blocks_id() == version)))
         }
         BlockOwner::Part { bucket, shard, key, upload, number } => {
             let base = index_partition_key(bucket, *shard);

@@ -96,14 +96,13 @@ fn claim_of<R: Row>(row: &R) -> Option<Claim> {
     let row: &dyn Any = row;
     if let Some(object) = row.downcast_ref::<ObjectRow>() {
         let version = object.live()?;
-        let owner =
-            BlockOwner::Object { bucket: object.bucket, shard: object.shard, key: object.key.clone() };
+        let owner = BlockOwner::of_version(object, version);
         let (blocks, manifests) = match &version.detail.as_ref()?.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return None,
             ObjectData::Blocks(blocks) => (blocks.iter().map(|b| b.hash).collect(), 0),
             ObjectData::Manifest { chunk_offsets, .. } => (Vec::new(), chunk_offsets.len() as u32),
         };
-        return Some(Claim::Version { owner, version: version.id, blocks, manifests });
+        return Some(Claim::Version { owner, version: version.blocks_id(), blocks, manifests });
     }
     if let Some(part) = row.downcast_ref::<PartRow>() {
         return Some(Claim::Part(Box::new(part.clone())));
