@@ -11,6 +11,7 @@ mod options;
 mod plan;
 mod process;
 mod provision;
+mod roster;
 mod settings;
 
 use files::{remove_if_there, write_if_missing};
@@ -72,7 +73,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let outcome = tokio::select! {
         biased;
         () = stop.wait() => Ok(()),
-        outcome = serve(&mut fleet, &mut state, options, &dir, file.as_deref()) => outcome,
+        outcome = serve(&env, &mut fleet, &mut state, options, &dir, file.as_deref()) => outcome,
     };
     eprintln!("Stopping the cluster; its data stays in {}.", dir.display());
     let stopped = fleet.stop().await;
@@ -84,6 +85,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
 
 /// Starts everything, makes it usable, and then reports daemons that end. Returns only on failure.
 async fn serve(
+    env: &Env,
     fleet: &mut Fleet,
     state: &mut State,
     options: &Options,
@@ -91,6 +93,9 @@ async fn serve(
     file: Option<&Path>,
 ) -> anyhow::Result<()> {
     let ids = provision::node_ids(state, dir).await?;
+    if state.is_encrypted() {
+        roster::complete(state, &ids, dir, env)?;
+    }
     announce_fronts(state, dir)?;
     for node in &state.nodes {
         let offset = options.clock_offsets.iter().find(|(name, _)| *name == node.name).map(|(_, ms)| *ms);
@@ -101,7 +106,8 @@ async fn serve(
     for path in file.into_iter().chain([dir.join("cluster.json").as_path()]) {
         cluster.write(path)?;
     }
-    println!("{}", settings::show(&cluster, dir));
+    let recovery_key = state.is_encrypted().then(|| roster::recovery_key_file(dir));
+    println!("{}", settings::show(&cluster, dir, recovery_key.as_deref()));
     loop {
         fleet.report_exit().await;
     }

@@ -37,6 +37,10 @@ pub struct Options {
     /// Number of copies: 1, 2, 3 or 5 [default: 3, or the number of storage nodes if fewer]
     #[arg(long, value_name = "R")]
     pub replication: Option<usize>,
+    /// Create an unencrypted cluster with rpc_secret, as earlier releases need. Without it, a new directory is encrypted, and
+    /// its recovery key is in DIR/recovery_key
+    #[arg(long)]
+    pub no_encryption: bool,
     /// Once the cluster is ready, write its addresses and credentials to this file as well as to DIR/cluster.json
     // The id is that of the global option: see `ctl::Connection`.
     #[arg(id = "json", long = "json", value_name = "FILE")]

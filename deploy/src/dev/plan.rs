@@ -14,8 +14,10 @@ use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
-/// The form of `state.json` that this program writes and reads.
-const FORMAT: u32 = 1;
+/// The format of `state.json` for a cluster with `rpc_secret`.
+const FORMAT_SECRET: u32 = 1;
+/// The format for an encrypted cluster. Its fields are the same, but releases that cannot run such a cluster refuse it.
+const FORMAT_ENCRYPTED: u32 = 2;
 /// The region of a dev cluster.
 const REGION: &str = "hayloft";
 /// The bucket that is made.
@@ -79,6 +81,16 @@ impl Node {
         dir.join(&self.name).join("log")
     }
 
+    /// Outside the metadata directory, so that the cluster can still be identified when that is deleted.
+    pub(super) fn roster(&self, dir: &Path) -> PathBuf {
+        dir.join(&self.name).join("roster")
+    }
+
+    /// A storage node keeps its key in its metadata directory instead.
+    pub(super) fn gateway_key(&self, dir: &Path) -> PathBuf {
+        dir.join(&self.name).join("key.pem")
+    }
+
     /// Where others reach it.
     pub(super) fn public_port(&self) -> u16 {
         self.front.unwrap_or(self.port)
@@ -125,8 +137,8 @@ impl State {
                     format!("cannot parse {}: it may have been written by another version", path.display())
                 })?;
                 anyhow::ensure!(
-                    state.format == FORMAT,
-                    "{} has format {}, but this version supports {FORMAT}: choose another --dir",
+                    (FORMAT_SECRET..=FORMAT_ENCRYPTED).contains(&state.format),
+                    "{} has format {}, but this version supports up to {FORMAT_ENCRYPTED}: choose another --dir",
                     path.display(),
                     state.format
                 );
@@ -137,7 +149,9 @@ impl State {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::new(options, env)?,
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         };
-        for name in ["rpc_secret", "admin_token"] {
+        // First, so that the start after an interruption writes the remaining files for the same plan.
+        state.save(dir)?;
+        for name in (!state.is_encrypted()).then_some("rpc_secret").into_iter().chain(["admin_token"]) {
             write_if_missing(&dir.join(name), hex::encode(env.random_bytes::<32>()).as_bytes())?;
         }
         let token = dir.join("admin_token");
@@ -153,8 +167,11 @@ impl State {
             };
             write_if_missing(&node.config(dir), state.config_text(node, dir, more)?.as_bytes())?;
         }
-        state.save(dir)?;
         Ok(state)
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.format == FORMAT_ENCRYPTED
     }
 
     /// Writes `state.json`.
@@ -215,7 +232,7 @@ impl State {
             });
         }
         Ok(Self {
-            format: FORMAT,
+            format: if options.no_encryption { FORMAT_SECRET } else { FORMAT_ENCRYPTED },
             zones,
             replication,
             disks,
@@ -264,6 +281,10 @@ impl State {
             fronts || !options.fronts,
             "this directory was made without --fronts: leave it out, or choose another --dir"
         );
+        anyhow::ensure!(
+            !(self.is_encrypted() && options.no_encryption),
+            "the cluster in this directory is encrypted, which cannot be undone: leave out --no-encryption, or choose another --dir"
+        );
         Ok(())
     }
 
@@ -285,7 +306,11 @@ impl State {
     fn config_text(&self, node: &Node, dir: &Path, more: &[PathBuf]) -> anyhow::Result<String> {
         let home = dir.join(&node.name);
         let mut text = "# Generated once by `hayloft dev`. Your edits are kept.\n".to_owned();
-        let secret = quote(&dir.join("rpc_secret"))?;
+        let credentials = if self.is_encrypted() {
+            format!("roster_file = {}", quote(&node.roster(dir))?)
+        } else {
+            format!("rpc_secret_file = {}", quote(&dir.join("rpc_secret"))?)
+        };
         let peers: Vec<String> = self
             .storage()
             .filter(|peer| peer.name != node.name)
@@ -296,7 +321,7 @@ impl State {
             Role::Storage => {
                 let _ = writeln!(text, "metadata_dir = {}", quote(&home.join("meta"))?);
                 let _ = writeln!(text, "data_dir = {}", self.data_dirs(&home)?);
-                let _ = writeln!(text, "rpc_secret_file = {secret}");
+                let _ = writeln!(text, "{credentials}");
                 let _ = writeln!(text, "rpc_bind_addr = \"127.0.0.1:{}\"", node.port);
                 let _ = writeln!(text, "rpc_public_addr = \"127.0.0.1:{}\"", node.public_port());
                 let _ = writeln!(text, "bootstrap_peers = [{peers}]");
@@ -309,7 +334,10 @@ impl State {
             Role::Gateway => {
                 let _ = writeln!(text, "zone = \"{}\"", node.zone);
                 let _ = writeln!(text, "storage_peers = [{peers}]");
-                let _ = writeln!(text, "rpc_secret_file = {secret}");
+                let _ = writeln!(text, "{credentials}");
+                if self.is_encrypted() {
+                    let _ = writeln!(text, "identity_file = {}", quote(&node.gateway_key(dir))?);
+                }
                 let _ = writeln!(text, "\n[s3_api]\napi_bind_addr = \"127.0.0.1:{}\"", node.port);
                 let _ = writeln!(text, "s3_region = \"{}\"", self.region);
                 if let Some(port) = node.k2v_port {
@@ -469,6 +497,23 @@ mod tests {
         }
         let other = Options { spares: Some(1), ..Options::default() };
         assert!(open(dir.path(), &other).err().unwrap().to_string().starts_with("--spares is 1"));
+    }
+
+    #[test]
+    fn the_first_start_decides_on_encryption() {
+        let plain = Options { no_encryption: true, ..Options::default() };
+        for (options, is_encrypted) in [(&Options::default(), true), (&plain, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            open(dir.path(), options).unwrap();
+            let state = open(dir.path(), &Options::default()).unwrap();
+            assert_eq!(state.is_encrypted(), is_encrypted);
+            assert_eq!(dir.path().join("rpc_secret").exists(), !is_encrypted);
+            let gateway = GatewayConfig::load(&state.nodes[3].config(dir.path())).unwrap();
+            assert_eq!(gateway.roster_file.is_some(), is_encrypted);
+            assert_eq!(gateway.rpc_secret().is_some(), !is_encrypted);
+            let refusal = open(dir.path(), &plain).err().map(|error| error.to_string());
+            assert_eq!(refusal.is_some_and(|text| text.contains("leave out --no-encryption")), is_encrypted);
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::cluster_file::ClusterFile;
 use std::path::Path;
 
 /// What is printed once the cluster can be used.
-pub(super) fn show(cluster: &ClusterFile, dir: &Path) -> String {
+pub(super) fn show(cluster: &ClusterFile, dir: &Path, recovery_key: Option<&Path>) -> String {
     let s3 = &cluster.s3;
     let (endpoint, region) = (s3.endpoints.first().map_or("", String::as_str), &s3.region);
     let (id, secret, bucket) = (&s3.access_key, &s3.secret_key, &s3.bucket);
@@ -14,6 +14,8 @@ pub(super) fn show(cluster: &ClusterFile, dir: &Path) -> String {
     let file = file.display();
     let dir = dir.display();
     let console = &cluster.admin.url;
+    let encryption = recovery_key
+        .map_or_else(|| "off".to_owned(), |file| format!("on; the recovery key is in {}", file.display()));
     format!(
         "\
 Hayloft is running. Press Ctrl-C to stop it; its data is kept in {dir}.
@@ -25,6 +27,7 @@ Region        {region}
 Key id        {id}
 Secret        {secret}
 Bucket        {bucket}
+Encryption    {encryption}
 
 # AWS CLI (paste into a shell)
 export AWS_ENDPOINT_URL={endpoint}
@@ -79,11 +82,12 @@ mod tests {
             processes: Vec::new(),
             config: std::collections::BTreeMap::new(),
         };
-        let text = show(&cluster, Path::new("/d"));
+        let text = show(&cluster, Path::new("/d"), Some(Path::new("/d/recovery_key")));
         for line in [
             "S3 endpoint   http://127.0.0.1:1 http://127.0.0.1:2",
             "K2V endpoint  http://127.0.0.1:4",
             "Console       http://127.0.0.1:3/   (sign in with the key below, or with the token in /d/admin_token)",
+            "Encryption    on; the recovery key is in /d/recovery_key",
             "export AWS_ENDPOINT_URL=http://127.0.0.1:1",
             "export AWS_SECRET_ACCESS_KEY=s3cr3t",
             "access_key_id = GKid",
