@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(stores one_client contention writes migration wan outage recovery)
+sections=(stores encryption one_client contention writes migration wan outage recovery)
 results=$PWD/target/benchmarks
 work=$(mktemp -d)
 clusters=()
@@ -54,6 +54,11 @@ s3_field() {
 stores() {
     hayloft-loadtest beside --peer garage="$peers/garage" --peer minio="$peers/minio" --peer seaweedfs="$peers/seaweedfs" \
         --seconds 2 --warm-up 0.5 --medium-count 8 --list-keys 3000 --only put/,get/,1MiB,64MiB,list
+}
+
+encryption() {
+    hayloft-loadtest beside --unencrypted --rounds 5 --seconds 1 --warm-up 0.3 --medium-count 4 --list-keys 3000 \
+        --only put/1KiB,get/1KiB,head/1KiB,MiB,list,k2v/insert,k2v/read
 }
 
 one_client() {

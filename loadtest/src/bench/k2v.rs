@@ -4,6 +4,7 @@
 
 use super::args::BenchArgs;
 use super::measure::{Meter, scattered, timed};
+use super::scope::Scope;
 use crate::client::{Error, Item, K2v, S3, Settings};
 use crate::report::Case;
 use anyhow::{Context as _, Result, bail};
@@ -56,7 +57,7 @@ fn value(index: u64) -> Vec<u8> {
 }
 
 /// URLs of the K2V ports of a cluster of `hayloft dev`.
-fn endpoints_of(cluster: &Path) -> Result<Vec<String>> {
+pub(crate) fn endpoints_of(cluster: &Path) -> Result<Vec<String>> {
     let text =
         std::fs::read_to_string(cluster).with_context(|| format!("cannot read {}", cluster.display()))?;
     let file: Value = serde_json::from_str(&text).context("the cluster file is no JSON")?;
@@ -84,10 +85,15 @@ pub(super) async fn all(meter: &Meter, args: &BenchArgs, cases: &mut Vec<Case>) 
     }
     let (settings, _) = args.settings()?;
     let k2v = K2v::new(meter.env.clone(), &Settings { endpoints, ..settings })?;
+    run(meter, &k2v, &args.scope, cases).await
+}
+
+/// Runs the cases that were asked for through `k2v`, and appends them.
+pub(crate) async fn run(meter: &Meter, k2v: &K2v, scope: &Scope, cases: &mut Vec<Case>) -> Result<()> {
     let base = format!("bench-{:x}", meter.env.random_u64());
-    for &clients in &args.scope.concurrency {
-        let each = Cases { meter, args, k2v: k2v.clone(), prefix: format!("{base}-c{clients}"), clients };
-        each.run(cases, &wanted).await?;
+    for &clients in &scope.concurrency {
+        let each = Cases { meter, scope, k2v: k2v.clone(), prefix: format!("{base}-c{clients}"), clients };
+        each.run(cases).await?;
     }
     Ok(())
 }
@@ -95,7 +101,7 @@ pub(super) async fn all(meter: &Meter, args: &BenchArgs, cases: &mut Vec<Case>) 
 /// The cases with one number of clients.
 struct Cases<'a> {
     meter: &'a Meter,
-    args: &'a BenchArgs,
+    scope: &'a Scope,
     k2v: K2v,
     prefix: String,
     clients: usize,
@@ -110,13 +116,13 @@ impl Cases<'_> {
         let (k2v, prefix) = (self.k2v.clone(), self.prefix.clone());
         let run = move |_: S3, index| operation(k2v.clone(), prefix.clone(), index);
         let name = format!("k2v/{name}/c{}", self.clients);
-        let (case, begun) = self.meter.run(&name, self.clients, timed(&self.args.scope), run).await?;
+        let (case, begun) = self.meter.run(&name, self.clients, timed(self.scope), run).await?;
         cases.push(case);
         Ok(begun)
     }
 
-    async fn run(&self, cases: &mut Vec<Case>, wanted: &impl Fn(&str, usize) -> bool) -> Result<()> {
-        let wanted = |name: &str| wanted(name, self.clients);
+    async fn run(&self, cases: &mut Vec<Case>) -> Result<()> {
+        let wanted = |name: &str| self.scope.wants(&format!("k2v/{name}/c{}", self.clients));
         let mut partitions = 0;
         if wanted("insert") {
             let insert = |k2v: K2v, prefix: String, index| async move {
@@ -159,7 +165,7 @@ impl Cases<'_> {
             let read = move |k2v, prefix, index| read_batch(k2v, prefix, scattered(index, batches));
             self.measure(cases, "batch-read", read).await?;
         }
-        if self.args.scope.keep {
+        if self.scope.keep {
             return Ok(());
         }
         let keys = |mark: &str, count: u64| -> Vec<String> {

@@ -6,7 +6,7 @@
 
 mod args;
 mod cases;
-mod k2v;
+pub(crate) mod k2v;
 mod measure;
 mod scope;
 pub mod writes;

@@ -4,8 +4,8 @@
 mod outcome;
 mod store;
 
-use crate::bench::{Group, Meter, Scope};
-use crate::client::S3;
+use crate::bench::{Group, Meter, Scope, k2v};
+use crate::client::{K2v, S3};
 use crate::report::Machine;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
@@ -28,6 +28,9 @@ pub struct BesideArgs {
     /// Leave out the Hayloft beside this program.
     #[arg(long, requires = "peers")]
     without_hayloft: bool,
+    /// Also run the Hayloft beside this program with --no-encryption, as the store `unencrypted`.
+    #[arg(long)]
+    unencrypted: bool,
     /// Copies of everything: 1, on one node, or 3, on three (MinIO: four nodes, half of which may be missing).
     #[arg(long, default_value_t = 3, value_parser = copies)]
     copies: usize,
@@ -59,8 +62,9 @@ fn copies(text: &str) -> Result<usize, String> {
 pub async fn run(env: &Env, args: &BesideArgs) -> Result<()> {
     args.scope.check()?;
     ensure!(args.rounds > 0, "--rounds must be above 0");
-    let own = (!args.without_hayloft).then(Recipe::hayloft);
-    let recipes: Vec<_> = own.into_iter().chain(args.peers.iter().cloned()).collect();
+    let own = (!args.without_hayloft).then(|| Recipe::hayloft(false));
+    let unencrypted = args.unencrypted.then(|| Recipe::hayloft(true));
+    let recipes: Vec<_> = own.into_iter().chain(unencrypted).chain(args.peers.iter().cloned()).collect();
     for (index, recipe) in recipes.iter().enumerate() {
         let twice = recipes[..index].iter().any(|earlier| earlier.name == recipe.name);
         ensure!(!twice, "--peer {} was given twice: each store needs a name of its own", recipe.name);
@@ -83,6 +87,9 @@ pub async fn run(env: &Env, args: &BesideArgs) -> Result<()> {
     }
     let outcome = outcome?;
     println!("\n{}", outcome.table());
+    if let Some(ratios) = outcome.ratios() {
+        println!("{ratios}");
+    }
     for note in outcome.notes() {
         println!("{note}");
     }
@@ -112,8 +119,10 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
         rounds: args.rounds,
         stores: Vec::new(),
     };
-    let mut meters = Vec::new();
+    let (mut meters, mut k2v_clients) = (Vec::new(), Vec::new());
     for store in stores {
+        k2v_clients
+            .extend(store.k2v_settings()?.map(|settings| K2v::new(env.clone(), &settings)).transpose()?);
         let pids = store.pids.iter().map(u32::to_string).collect();
         let roles =
             BTreeMap::from([("client".to_owned(), vec!["self".to_owned()]), (DAEMONS.to_owned(), pids)]);
@@ -126,17 +135,26 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
             ..Measured::default()
         });
     }
+    // `None` stands for the cases of K2V, which are run only if every store has it.
+    let mut groups: Vec<Option<Group>> = Group::all(&args.scope).into_iter().map(Some).collect();
+    groups.extend((k2v_clients.len() == stores.len()).then_some(None));
     for round in 0..args.rounds {
         println!("round {} of {}", round + 1, args.rounds);
-        for group in Group::all(&args.scope) {
+        for group in &groups {
             // Another one begins in each round: whoever comes first finds a machine that has rested.
             for turn in round..round + stores.len() {
                 let store = turn % stores.len();
                 let measured = &mut outcome.stores[store];
-                if let Err(error) = group.run(&meters[store], &args.scope, &mut measured.cases).await {
+                let (meter, cases) = (&meters[store], &mut measured.cases);
+                let result = match group {
+                    Some(group) => group.run(meter, &args.scope, cases).await,
+                    None => k2v::run(meter, &k2v_clients[store], &args.scope, cases).await,
+                };
+                if let Err(error) = result {
                     // The others are measured all the same.
                     println!("{error:#}");
-                    measured.failures.push(format!("{group:?}: {error:#}"));
+                    let name = group.map_or_else(|| "K2V".to_owned(), |group| format!("{group:?}"));
+                    measured.failures.push(format!("{name}: {error:#}"));
                 }
                 // What one store has left to the system is not written in the next one's turn.
                 env.run_blocking(rustix::fs::sync).await?;

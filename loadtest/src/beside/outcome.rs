@@ -61,9 +61,31 @@ fn title(name: &str) -> String {
     words.join(" ") + &clients
 }
 
+/// Microseconds that all daemons spent on one operation.
+fn cpu_per_operation(case: &Case) -> f64 {
+    case.usage.get(DAEMONS).map_or(0.0, |usage| usage.cpu_us_per_op)
+}
+
 impl Measured {
+    /// One value for each round.
+    fn values(&self, name: &str, value: impl Fn(&Case) -> f64) -> Vec<f64> {
+        self.cases.iter().filter(|case| case.name == name).map(value).collect()
+    }
+
     fn median(&self, name: &str, value: impl Fn(&Case) -> f64) -> f64 {
-        median(self.cases.iter().filter(|case| case.name == name).map(value).collect())
+        median(self.values(name, value))
+    }
+
+    /// The median and the range of the rounds' ratios. Pairing the rounds cancels slow changes in the machine's speed.
+    fn ratio_to(&self, other: &Self, name: &str, value: fn(&Case) -> f64) -> String {
+        let pairs = self.values(name, value).into_iter().zip(other.values(name, value));
+        let mut ratios: Vec<f64> =
+            pairs.map(|(own, other)| own / other).filter(|ratio| ratio.is_finite()).collect();
+        ratios.sort_by(f64::total_cmp);
+        match (ratios.first().copied(), ratios.last().copied()) {
+            (Some(least), Some(most)) => format!("×{:.2} ({least:.2} to {most:.2})", median(ratios)),
+            _ => "–".into(),
+        }
     }
 
     /// The figure of a case with the CPU time of all daemons for one operation.
@@ -78,7 +100,7 @@ impl Measured {
         } else {
             number(self.median(name, |case| case.ops_per_second))
         };
-        let cpu = self.median(name, |case| case.usage.get(DAEMONS).map_or(0.0, |usage| usage.cpu_us_per_op));
+        let cpu = self.median(name, cpu_per_operation);
         let mut text = format!("{figure} ({})", duration_text(Duration::from_secs_f64(cpu / 1e6)));
         let failed: u64 = self.cases.iter().filter(|case| case.name == name).map(|case| case.errors).sum();
         if failed > 0 {
@@ -95,19 +117,35 @@ impl Measured {
 }
 
 impl Outcome {
-    /// Cases as rows, stores as columns.
-    pub(super) fn table(&self) -> Table {
-        let row = |head: &str, cell: &dyn Fn(&Measured) -> String| {
-            std::iter::once(head.to_owned()).chain(self.stores.iter().map(cell)).collect::<Vec<_>>()
-        };
-        let mut table = Table::new(row("a second (CPU of all daemons for one)", &|store| store.name.clone()));
+    fn case_names(&self) -> Vec<&str> {
         let mut names: Vec<&str> = Vec::new();
         for case in self.stores.iter().flat_map(|store| &store.cases) {
             if !names.contains(&case.name.as_str()) {
                 names.push(&case.name);
             }
         }
-        for name in names {
+        names
+    }
+
+    /// The figures of the first store divided by those of the second, if there are just two.
+    pub(super) fn ratios(&self) -> Option<Table> {
+        let [first, second] = &self.stores[..] else { return None };
+        let head = format!("{} / {}: median (range)", first.name, second.name);
+        let mut table = Table::new([head, "throughput".into(), "CPU per operation".into()]);
+        for name in self.case_names() {
+            let throughput = first.ratio_to(second, name, |case| case.ops_per_second);
+            table.row(vec![title(name), throughput, first.ratio_to(second, name, cpu_per_operation)]);
+        }
+        Some(table)
+    }
+
+    /// Cases as rows, stores as columns.
+    pub(super) fn table(&self) -> Table {
+        let row = |head: &str, cell: &dyn Fn(&Measured) -> String| {
+            std::iter::once(head.to_owned()).chain(self.stores.iter().map(cell)).collect::<Vec<_>>()
+        };
+        let mut table = Table::new(row("a second (CPU of all daemons for one)", &|store| store.name.clone()));
+        for name in self.case_names() {
             table.row(row(&title(name), &|store| store.cell(name)));
         }
         table.row(row("peak memory", &|store| format!("{} MiB", number(store.peak_mib()))));
@@ -128,7 +166,8 @@ impl Outcome {
     /// Table and notes for a page.
     pub(super) fn markdown(&self) -> String {
         let Machine { cores, cpu, memory_mib, kernel } = &self.machine;
-        let mut text = self.table().markdown();
+        let tables = std::iter::once(self.table()).chain(self.ratios());
+        let mut text = tables.map(|table| table.markdown()).collect::<Vec<_>>().join("\n");
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
@@ -184,11 +223,23 @@ mod tests {
             "| upload 64MiB, 4 clients | – | 119 MB/s (275µs) |",
             "| peak memory | 1,443 MiB | 1,443 MiB |",
             "| synced when it answers | yes |  |",
+            "| put 1KiB, 64 clients | ×0.07 (0.07 to 0.07) | ×1.00 (1.00 to 1.00) |",
+            "| photos, 4 clients | – | – |",
             "- one (): synced to disk",
             "- other FAILED: photos: no room",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn ratios_pair_the_rounds() {
+        let store = |rates: [f64; 4]| Measured {
+            cases: rates.map(|rate| case("list", rate, 0)).into(),
+            ..Measured::default()
+        };
+        let (first, second) = (store([10.0, 90.0, 20.0, 5.0]), store([20.0, 100.0, 10.0, 0.0]));
+        assert_eq!(first.ratio_to(&second, "list", |case| case.ops_per_second), "×0.90 (0.50 to 2.00)");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A store of the comparison: how it is started, and what it promises at the moment it answers.
 
+use crate::bench::k2v;
 use crate::client::Settings;
 use crate::cluster::Cluster;
 use crate::peer::{
@@ -15,7 +16,7 @@ use std::time::Duration;
 /// What is known by a recipe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Hayloft,
+    Hayloft { no_encryption: bool },
     Garage { synced: bool },
     Minio,
     Seaweedfs,
@@ -41,7 +42,10 @@ pub(super) struct Promise {
 impl Kind {
     fn promise(self, copies: usize) -> Promise {
         let (synced, state, settings) = match self {
-            Self::Hayloft => ("yes", "synced to disk", "defaults"),
+            Self::Hayloft { no_encryption: false } => ("yes", "synced to disk", "defaults"),
+            Self::Hayloft { no_encryption: true } => {
+                ("yes", "synced to disk", "--no-encryption, otherwise defaults")
+            }
             Self::Garage { synced: true } => {
                 ("yes", "synced to disk", "metadata_fsync and data_fsync are on, otherwise defaults")
             }
@@ -54,7 +58,7 @@ impl Kind {
         };
         let nodes = match self {
             _ if copies == 1 => "",
-            Self::Hayloft | Self::Garage { .. } => " on two of three nodes",
+            Self::Hayloft { .. } | Self::Garage { .. } => " on two of three nodes",
             Self::Minio => " on three of four nodes (any two of which have the whole object)",
             Self::Seaweedfs => " on three nodes, metadata on one",
         };
@@ -72,7 +76,7 @@ impl Recipe {
             "garage-synced" => Kind::Garage { synced: true },
             "minio" => Kind::Minio,
             "seaweedfs" => Kind::Seaweedfs,
-            _ if name.starts_with("hayloft-") => Kind::Hayloft,
+            _ if name.starts_with("hayloft-") => Kind::Hayloft { no_encryption: false },
             _ => {
                 return Err(format!(
                     "there is no recipe for \"{name}\": garage, garage-synced, minio, seaweedfs, or another Hayloft as hayloft-NAME"
@@ -87,9 +91,13 @@ impl Recipe {
     }
 
     /// The program `hayloft` beside this one.
-    pub(super) fn hayloft() -> Self {
-        let program = crate::cluster::beside("hayloft");
-        Self { name: "hayloft".into(), kind: Kind::Hayloft, program }
+    pub(super) fn hayloft(no_encryption: bool) -> Self {
+        let name = if no_encryption { "unencrypted" } else { "hayloft" };
+        Self {
+            name: name.into(),
+            kind: Kind::Hayloft { no_encryption },
+            program: crate::cluster::beside("hayloft"),
+        }
     }
 
     /// What the program says of its version.
@@ -109,8 +117,13 @@ impl Recipe {
         // A path that daemons understand wherever they stand.
         let (dir, program) = (dir.canonicalize()?, self.program.as_path());
         let (process, settings, pids) = match self.kind {
-            Kind::Hayloft => {
-                let shape = Shape { storage: Some(copies), replication: Some(copies), ..Shape::default() };
+            Kind::Hayloft { no_encryption } => {
+                let shape = Shape {
+                    storage: Some(copies),
+                    replication: Some(copies),
+                    no_encryption,
+                    ..Shape::default()
+                };
                 let dev = Dev::start(env, program, Some(&dir), &shape).await?;
                 let cluster = Cluster::read(&dev.file)?;
                 let pids = cluster.pids().into_iter().map(|(_, pid)| pid).collect();
@@ -179,6 +192,13 @@ pub(super) struct Store {
 }
 
 impl Store {
+    /// The settings of a K2V client, if the store is a Hayloft that serves K2V.
+    pub(super) fn k2v_settings(&self) -> Result<Option<Settings>> {
+        let Process::Hayloft(dev) = &self.process else { return Ok(None) };
+        let endpoints = k2v::endpoints_of(&dev.file)?;
+        Ok((!endpoints.is_empty()).then(|| Settings { endpoints, ..self.settings.clone() }))
+    }
+
     pub(super) async fn stop(self) -> Result<()> {
         match self.process {
             Process::Hayloft(dev) => dev.stop().await,

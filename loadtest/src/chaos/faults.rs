@@ -331,8 +331,7 @@ impl Chaos {
         }
         self.owed = true;
         self.note(Kind::LoseNode.name());
-        let new = self.bed.processes.run_storage(victim, &["--print-node-id"])?.trim().to_owned();
-        self.bed.processes.renamed(victim, &new);
+        let new = self.bed.processes.identify(&self.bed.env, victim)?;
         self.restart(victim)?;
         self.bed.listening(victim).await?;
         let change = self.membership.replace_lost(&old);

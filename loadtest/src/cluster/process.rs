@@ -3,8 +3,10 @@
 //! A process that this tool started is its child and is reaped here; one that `hayloft dev` started is reaped
 //! there. Either way a zombie counts as dead.
 
-use super::{Cluster, Member, Role, write_pids};
+use super::{Cluster, Enrolment, Member, Role, write_pids};
 use anyhow::{Context as _, Result, bail};
+use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
 use rustix::process::{Pid, Signal};
 use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt as _;
@@ -163,11 +165,20 @@ impl Processes {
         self.all().into_iter().filter(|daemon| daemon.role == Role::Storage).collect()
     }
 
-    /// A storage node has another id from now on.
-    pub fn renamed(&mut self, daemon: Daemon, id: &str) {
-        if let Some(node) = self.cluster.storage.get_mut(daemon.index) {
-            node.node_id = Some(id.to_owned());
+    /// The id of a stopped storage node that may have lost its key. A new key joins the roster, if the cluster has one.
+    pub fn identify(&mut self, env: &Env, daemon: Daemon) -> Result<String> {
+        let text = self.run_storage(daemon, &["--print-node-id"])?.trim().to_owned();
+        let node = self.cluster.storage.get_mut(daemon.index).context("no such storage node")?;
+        if node.node_id.as_ref() != Some(&text) {
+            let (roster, key) = (node.home().join("roster"), node.home().with_file_name("recovery_key"));
+            if let Some(mut enrolment) = Enrolment::open(env, &roster, &key)? {
+                let id: NodeId = text.parse()?;
+                enrolment.add(&format!("{}-{}", node.name, id.short()), &node.zone, Role::Storage, id)?;
+                enrolment.save(&roster)?;
+            }
+            node.node_id = Some(text.clone());
         }
+        Ok(text)
     }
 
     /// Runs a storage node's program on its configuration, with more arguments, to its end; gives what it prints.

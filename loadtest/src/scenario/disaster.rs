@@ -175,7 +175,7 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>) -> Result<()> {
             cx.figures.mib(format!("{name}: blocks kept on its disks"), blocks);
             tokio::time::sleep(WORK).await;
             let sent = links.bytes_of_node(&name);
-            let new = bed.processes.run_storage(victim, &["--print-node-id"])?.trim().to_owned();
+            let new = bed.processes.identify(&bed.env, victim)?;
             ensure!((new == old) != key_too, "{name} is {new} now and was {old}");
             if key_too {
                 for dir in data_dirs(&config)? {
@@ -184,7 +184,6 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>) -> Result<()> {
             }
             bed.restart(&[victim], &[])?;
             bed.listening(victim).await?;
-            bed.processes.renamed(victim, &new);
             bed.everyone_up(PATIENCE).await?;
             if key_too {
                 replace(cx, &bed, &[(old, new)], data.bytes).await?;

@@ -24,6 +24,7 @@ pub struct Shape {
     pub disks: Option<usize>,
     /// Lead all connections to storage nodes through [`Links`].
     pub links: bool,
+    pub no_encryption: bool,
     /// Added to the configuration of storage nodes.
     pub storage_toml: String,
     /// Added to the configuration of gateways.
@@ -43,6 +44,9 @@ impl Shape {
         give("--disks", self.disks);
         if self.links {
             arguments.push("--fronts".into());
+        }
+        if self.no_encryption {
+            arguments.push("--no-encryption".into());
         }
         for (name, text) in [("storage", &self.storage_toml), ("gateway", &self.gateway_toml)] {
             if !text.is_empty() {

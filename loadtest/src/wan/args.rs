@@ -66,6 +66,9 @@ pub struct WanArgs {
     /// Directory of the programs hayloft, hayloft-storage and hayloft-gateway [default: beside this one].
     #[arg(long)]
     pub(super) bin: Option<PathBuf>,
+    /// Run Hayloft unencrypted, with a shared secret, as releases before 0.3 need.
+    #[arg(long)]
+    pub(super) no_encryption: bool,
     /// Another store in the same run, as garage=PATH of its program.
     #[arg(long = "peer", value_name = "NAME=PATH", value_parser = name_and_path)]
     pub(super) peers: Vec<(String, PathBuf)>,

@@ -4,17 +4,19 @@
 //! gateway's admin interface. Every default stays as it is, fsync included; only the limit of requests follows the
 //! number of clients.
 
+use super::args::WanArgs;
 use super::emulator::Emulator;
 use super::operator::{Node, Operator};
 use super::store::Store;
 use super::topology::{HostRole, Topology};
-use crate::cluster::beside;
+use crate::cluster::{Enrolment, Role, beside};
 use crate::peer::{BUCKET, Daemon, access, output, usable, wait, write_private};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
+use hayloft_proto::identity::Identity;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const RPC_PORT: u16 = 3901;
 const S3_PORT: u16 = 3900;
@@ -22,6 +24,7 @@ const K2V_PORT: u16 = 3904;
 const GATEWAY_ADMIN_PORT: u16 = 3903;
 const STORAGE_ADMIN_PORT: u16 = 3905;
 const REGION: &str = "hayloft";
+const GATEWAY_KEY: &str = "gateway.pem";
 /// Requests at a time that a gateway takes by default.
 const USUAL_REQUESTS: usize = 1024;
 /// What each storage node offers.
@@ -45,8 +48,39 @@ pub(super) fn nearest_first(topology: &Topology, role: HostRole) -> Vec<usize> {
     [near, far].concat()
 }
 
+fn roster_file(home: &Path, role: Role) -> PathBuf {
+    home.join(format!("{}.roster", role.name()))
+}
+
+/// The lines by which the daemon in `home` is a member.
+fn credentials(home: &Path, role: Role, is_encrypted: bool) -> String {
+    let roster = format!("roster_file = {}", quote(&roster_file(home, role)));
+    match role {
+        _ if !is_encrypted => format!("rpc_secret_file = {}", quote(&home.with_file_name("rpc_secret"))),
+        Role::Storage => roster,
+        Role::Gateway => format!("{roster}\nidentity_file = {}", quote(&home.join(GATEWAY_KEY))),
+    }
+}
+
+/// Makes each host a machine of an encrypted cluster.
+fn write_rosters(env: &Env, topology: &Topology, dir: &Path, nodes: &BTreeMap<usize, Node>) -> Result<()> {
+    let (mut enrolment, mut files) = (Enrolment::new(env)?, Vec::new());
+    for (host, node) in nodes {
+        let name = &topology.hosts[*host].name;
+        enrolment.add(name, &node.zone, Role::Storage, node.id.parse()?)?;
+        files.push(roster_file(&dir.join(name), Role::Storage));
+    }
+    for host in topology.with_role(HostRole::Gateway) {
+        let (named, home) = (&topology.hosts[host], dir.join(&topology.hosts[host].name));
+        let id = Identity::load_or_create(&home.join(GATEWAY_KEY))?.id();
+        enrolment.add(&named.name, &named.zone, Role::Gateway, id)?;
+        files.push(roster_file(&home, Role::Gateway));
+    }
+    files.iter().try_for_each(|file| enrolment.save(file))
+}
+
 /// Configuration of the storage node on `host`.
-fn storage_text(topology: &Topology, host: usize, dir: &Path) -> String {
+fn storage_text(topology: &Topology, host: usize, dir: &Path, is_encrypted: bool) -> String {
     let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter().filter(|peer| *peer != host);
     let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", at(peer, RPC_PORT))).collect();
@@ -54,7 +88,7 @@ fn storage_text(topology: &Topology, host: usize, dir: &Path) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(text, "metadata_dir = {}", quote(&home.join("meta")));
     let _ = writeln!(text, "data_dir = {}", quote(&home.join("data")));
-    let _ = writeln!(text, "rpc_secret_file = {}", quote(&dir.join("rpc_secret")));
+    let _ = writeln!(text, "{}", credentials(&home, Role::Storage, is_encrypted));
     let _ = writeln!(text, "rpc_bind_addr = \"{}\"", at(host, RPC_PORT));
     let _ = writeln!(text, "rpc_public_addr = \"{}\"", at(host, RPC_PORT));
     let _ = writeln!(text, "bootstrap_peers = [{}]", peers.join(", "));
@@ -63,13 +97,14 @@ fn storage_text(topology: &Topology, host: usize, dir: &Path) -> String {
 }
 
 /// Configuration of the gateway on `host`, which so many clients will use at once.
-fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize) -> String {
+fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize, is_encrypted: bool) -> String {
+    let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter();
     let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", at(peer, RPC_PORT))).collect();
     let mut text = String::new();
     let _ = writeln!(text, "zone = \"{}\"", topology.hosts[host].zone);
     let _ = writeln!(text, "storage_peers = [{}]", peers.join(", "));
-    let _ = writeln!(text, "rpc_secret_file = {}", quote(&dir.join("rpc_secret")));
+    let _ = writeln!(text, "{}", credentials(&home, Role::Gateway, is_encrypted));
     let _ = writeln!(text, "\n[s3_api]\napi_bind_addr = \"{}\"", at(host, S3_PORT));
     let _ = writeln!(text, "s3_region = \"{REGION}\"");
     let _ = writeln!(text, "\n[k2v_api]\napi_bind_addr = \"{}\"", at(host, K2V_PORT));
@@ -83,19 +118,13 @@ fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize) ->
     text
 }
 
-/// Starts the cluster in `dir` and waits until a client can use it. `bin` holds the programs; none: beside this one.
-pub(super) async fn start(
-    env: &Env,
-    emulator: &Emulator,
-    dir: &Path,
-    bin: Option<&Path>,
-    clients: usize,
-) -> Result<Store> {
-    let topology = emulator.topology();
-    let program = |name: &str| bin.map_or_else(|| beside(name), |bin| bin.join(name));
+/// Starts the cluster in `dir` and waits until a client can use it.
+pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, args: &WanArgs) -> Result<Store> {
+    let (topology, is_encrypted) = (emulator.topology(), !args.no_encryption);
+    let program = |name: &str| args.bin.as_ref().map_or_else(|| beside(name), |bin| bin.join(name));
     let (storage, gateway) = (program("hayloft-storage"), program("hayloft-gateway"));
     std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-    for name in ["rpc_secret", "admin_token"] {
+    for name in args.no_encryption.then_some("rpc_secret").into_iter().chain(["admin_token"]) {
         write_private(&dir.join(name), &hex::encode(env.random_bytes::<32>()))?;
     }
     let (mut daemons, mut nodes) = (Vec::new(), BTreeMap::new());
@@ -104,7 +133,7 @@ pub(super) async fn start(
         let home = dir.join(&named.name);
         std::fs::create_dir_all(&home)?;
         let config = home.join("storage.toml");
-        write_private(&config, &storage_text(topology, host, dir))?;
+        write_private(&config, &storage_text(topology, host, dir, is_encrypted))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let mut command = std::process::Command::new(&storage);
         command.args(&arguments).arg("--print-node-id");
@@ -119,10 +148,13 @@ pub(super) async fn start(
         let home = dir.join(&topology.hosts[host].name);
         std::fs::create_dir_all(&home)?;
         let config = home.join("gateway.toml");
-        write_private(&config, &gateway_text(topology, host, dir, clients))?;
+        write_private(&config, &gateway_text(topology, host, dir, args.clients, is_encrypted))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let (name, log) = (format!("gateway {}", topology.hosts[host].name), home.join("gateway.log"));
         daemons.push(Daemon::new(name, &gateway, arguments, log).on(host, emulator.enter(host)));
+    }
+    if is_encrypted {
+        write_rosters(env, topology, dir, &nodes)?;
     }
     daemons.iter_mut().try_for_each(Daemon::start)?;
     let first = *gateways.first().context("no host has the role \"gateway\"")?;
@@ -174,14 +206,17 @@ mod tests {
         }
         let topology = Topology::load("3dc").unwrap();
         let path = dir.path().join("config.toml");
-        write_private(&path, &storage_text(&topology, 0, dir.path())).unwrap();
-        let storage = StorageConfig::load(&path).unwrap();
-        assert_eq!(storage.bootstrap_peers.len(), 5);
-        assert_eq!(storage.rpc_public_addr.as_deref(), Some("10.213.0.1:3901"));
-        write_private(&path, &gateway_text(&topology, 2, dir.path(), 3200)).unwrap();
-        let gateway = GatewayConfig::load(&path).unwrap();
-        assert_eq!((gateway.zone.as_deref(), gateway.storage_peers.len()), (Some("dc2"), 6));
-        assert!(gateway.limits.max_concurrent_requests > 3200);
+        for is_encrypted in [false, true] {
+            write_private(&path, &storage_text(&topology, 0, dir.path(), is_encrypted)).unwrap();
+            let storage = StorageConfig::load(&path).unwrap();
+            assert_eq!(storage.bootstrap_peers.len(), 5);
+            assert_eq!(storage.rpc_public_addr.as_deref(), Some("10.213.0.1:3901"));
+            write_private(&path, &gateway_text(&topology, 2, dir.path(), 3200, is_encrypted)).unwrap();
+            let gateway = GatewayConfig::load(&path).unwrap();
+            assert_eq!((gateway.zone.as_deref(), gateway.storage_peers.len()), (Some("dc2"), 6));
+            assert!(gateway.limits.max_concurrent_requests > 3200);
+            assert_eq!([storage.roster_file.is_some(), gateway.roster_file.is_some()], [is_encrypted; 2]);
+        }
     }
 
     #[test]

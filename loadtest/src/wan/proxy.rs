@@ -39,6 +39,7 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
         gateways: zones.len(),
         replication: Some(topology.replication),
         links: true,
+        no_encryption: args.no_encryption,
         ..Shape::default()
     };
     let bin = |name: &str| args.bin.as_ref().map(|bin| bin.join(name));

@@ -85,9 +85,7 @@ impl Session {
         println!("starting the stores; logs are in {}", session.dir.display());
         let (dir, emulator) = (&session.dir, &session.emulator);
         if !args.without_hayloft {
-            let store =
-                hayloft::start(env, emulator, &dir.join("hayloft"), args.bin.as_deref(), args.clients)
-                    .await?;
+            let store = hayloft::start(env, emulator, &dir.join("hayloft"), args).await?;
             session.stores.push(store);
         }
         for (name, program) in &args.peers {

@@ -1,0 +1,50 @@
+//! Adds daemons to the roster of an encrypted cluster with its recovery key, as `hayloft dev` does when it starts.
+//!
+//! A daemon needs only its own roster file: the others accept it by the credential in its greeting.
+
+use super::Role;
+use anyhow::{Context as _, Result};
+use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
+use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
+use hayloft_proto::roster_file::{Addresses, SavedRoster};
+use std::path::Path;
+
+/// A roster and the key that may change it.
+pub struct Enrolment {
+    env: Env,
+    key: RecoveryKey,
+    roster: Roster,
+}
+
+impl Enrolment {
+    /// A new encrypted cluster without members.
+    pub fn new(env: &Env) -> Result<Self> {
+        let key = RecoveryKey::new(env.random_bytes());
+        let roster = Roster::new(key.authority()).signed(&Statement::RetireSecret, &key.root_key())?;
+        Ok(Self { env: env.clone(), roster: roster.with_new_key(&key, 1, &*env.entropy)?, key })
+    }
+
+    /// Continues a roster file. `None` if there is none, as in a cluster with a shared secret.
+    pub fn open(env: &Env, roster_file: &Path, key_file: &Path) -> Result<Option<Self>> {
+        let Some(SavedRoster { roster, .. }) = SavedRoster::load(roster_file)? else { return Ok(None) };
+        let text = std::fs::read_to_string(key_file)
+            .with_context(|| format!("cannot read {}", key_file.display()))?;
+        Ok(Some(Self { env: env.clone(), key: text.parse()?, roster }))
+    }
+
+    /// Adds a daemon to the machine `name`. A gateway also gets the cluster's keys.
+    pub fn add(&mut self, name: &str, zone: &str, role: Role, id: NodeId) -> Result<()> {
+        let gateway = role == Role::Gateway;
+        let grant = Grant { name: name.into(), zone: zone.into(), storage: !gateway, gateway };
+        let keys = MachineKeys { node: (!gateway).then_some(id), gateway: gateway.then_some(id) };
+        let roster = self.roster.signed(&Statement::Add(grant, keys), &self.key.root_key())?;
+        self.roster = roster.with_key_shared(&self.key, &*self.env.entropy)?;
+        Ok(())
+    }
+
+    /// Writes the roster file of a daemon that is not running.
+    pub fn save(&self, roster_file: &Path) -> Result<()> {
+        Ok(SavedRoster { roster: self.roster.clone(), addresses: Addresses::new() }.save(roster_file)?)
+    }
+}
