@@ -4,6 +4,7 @@ Set HAYLOFT_BIN to use other binaries, HAYLOFT_CLUSTER to a file written by `hay
 cluster (the tests that break a cluster start their own all the same).
 """
 
+import functools
 import gc
 import json
 import os
@@ -14,12 +15,15 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
+import tomllib
 
 import boto3
 import pytest
 from botocore.config import Config
 from playwright.sync_api import sync_playwright
+from ports import free_port
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 BIN = pathlib.Path(os.environ.get("HAYLOFT_BIN", ROOT / "target" / "quick"))
@@ -33,16 +37,31 @@ LONGEST = "manual homes acme k2v_client access_matrix console_machines console_c
 gc.set_threshold(100_000)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuses a disk that nodes would report as nearly full. No cluster would be healthy, and many tests would time out."""
+    directory = pathlib.Path(config.option.basetemp or tempfile.gettempdir()).absolute()
+    directory = next(path for path in (directory, *directory.parents) if path.exists())
+    disk = shutil.disk_usage(directory)
+    # NEARLY_FULL in gateway/src/admin/health/problems.rs, and space for the tests' own data.
+    needed = min(disk.total // 20, 10 << 30) + (1 << 30)
+    if disk.free < needed:
+        raise pytest.UsageError(
+            f"the disk of {directory} has {disk.free / 2**30:.1f} GiB free, so storage nodes would report it as nearly full. "
+            f"The tests need {needed / 2**30:.1f} GiB: free some space, or set TMPDIR to a directory on another disk."
+        )
+
+
 def pytest_collection_modifyitems(items):
     places = {f"test_{name}.py": place for place, name in enumerate(LONGEST)}
     items.sort(key=lambda item: places.get(item.path.name, len(places)))
 
 
 class Cluster:
-    """A running cluster and ways to hurt it."""
+    """A running cluster and ways to hurt it. One that release 0.1 or 0.2 starts is never encrypted."""
 
-    def __init__(self, directory, **options):
+    def __init__(self, directory, encrypted=True, **options):
         self.dir = pathlib.Path(directory)
+        self.encrypted = encrypted
         self.file = self.dir / "cluster.json"
         self.options = {"storage": 3, "zones": 3, "gateways": 2, "replication": 3, **options}
         self.process = None
@@ -53,6 +72,7 @@ class Cluster:
         args = [str(programs / "hayloft"), "dev", "--dir", str(self.dir / "data"), "--json", str(self.file)]
         for name, value in self.options.items():
             args += [f"--{name}"] if value is True else [f"--{name}", str(value)]
+        args += [] if self.encrypted else ["--no-encryption"]
         self.log = open(self.dir / "dev.log", "ab")
         self.process = subprocess.Popen(args, stdout=self.log, stderr=self.log)
         end = time.time() + timeout
@@ -78,6 +98,28 @@ class Cluster:
     @property
     def s3(self):
         return self.info["s3"]
+
+    @property
+    def recovery_key(self) -> pathlib.Path:
+        return pathlib.Path(self.info["processes"][0]["dir"]).with_name("recovery_key")
+
+    @functools.cached_property
+    def extra_gateway(self) -> str:
+        """The top-level configuration of one more gateway, which has joined and has the keys. Run only one at a time."""
+        first = tomllib.loads(pathlib.Path(self.info["config"]["gateway1"]).read_text())
+        keys = {key: first[key] for key in ("storage_peers", "rpc_secret_file") if key in first}
+        if "roster_file" in first:
+            name = f"extra-{secrets.token_hex(4)}"
+            token = self.ctl("invite", name, "--gateway", "--recovery-key-file", str(self.recovery_key))["token"]
+            ports = ["--bind", "127.0.0.1", "--s3-port", free_port(), "--admin-port", free_port()]
+            run([BIN / "hayloft", "join", token, "--no-storage", "--no-start", "--prefix", self.dir / name, *ports], {})
+            joined = tomllib.loads((self.dir / name / "etc/hayloft/gateway.toml").read_text())
+            keys |= {key: joined[key] for key in ("identity_file", "roster_file")}
+            wait_for(lambda: any(machine["name"] == name for machine in self.ctl("machines")["machines"]))
+            wait_for(lambda: not self.ctl("encryption")["gatewaysWithoutKey"])
+            # With its share in its roster file, it serves from its first request on.
+            shutil.copy(first["roster_file"], joined["roster_file"])
+        return "".join(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
 
     def processes(self, role):
         return [p for p in self.info["processes"] if p["role"] == role]

@@ -19,7 +19,6 @@ import ssl
 import subprocess
 import threading
 import time
-import tomllib
 import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -150,9 +149,8 @@ class Gateway(Process):
     def configure(self, **keys: object) -> None:
         self.keys |= keys
         assert str(self.keys["acme_directory"]).startswith("https://127.0.0.1:")
-        given = tomllib.loads(pathlib.Path(self.cluster.info["config"]["gateway1"]).read_text())
         lines = [
-            *(f"{key} = {json.dumps(given[key])}" for key in ("storage_peers", "rpc_secret_file")),
+            self.cluster.extra_gateway,
             f"[admin]\napi_bind_addr = '127.0.0.1:{self.admin_port}'",
             f"[s3_api]\napi_bind_addr = '127.0.0.1:{self.port}'",
             *(f"{key} = {json.dumps(value)}" for key, value in self.keys.items() if value is not None),

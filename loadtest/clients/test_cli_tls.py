@@ -19,7 +19,6 @@ import socketserver
 import ssl
 import subprocess
 import threading
-import tomllib
 import urllib.parse
 from collections.abc import Iterator
 
@@ -123,13 +122,12 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         cluster = Cluster(directory, storage=1, zones=1, gateways=1, replication=1)
         stack.callback(cluster.stop)
         info = cluster.start().info
-        given = tomllib.loads(pathlib.Path(info["config"]["gateway1"]).read_text())
         ports: set[int] = set()
         while len(ports) < 3:
             ports.add(free_port())
         s3, k2v, admin = (f"127.0.0.1:{port}" for port in ports)
         (directory / "gateway.toml").write_text(
-            f"storage_peers = {given['storage_peers']}\nrpc_secret_file = '{given['rpc_secret_file']}'\n"
+            f"{cluster.extra_gateway}"
             f"[s3_api]\napi_bind_addr = '{s3}'\ntls_cert = '{server.path}'\ntls_key = '{server.path}'\n"
             f"[k2v_api]\napi_bind_addr = '{k2v}'\n[admin]\napi_bind_addr = '{admin}'\n"
         )

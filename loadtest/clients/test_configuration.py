@@ -75,6 +75,14 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     cluster.stop()
 
 
+@pytest.fixture
+def with_secret(own_cluster: Cluster) -> Cluster:
+    """A running cluster of one node, whose secret a `Node` can be given."""
+    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
+    own_cluster.encrypted = False
+    return own_cluster.start()
+
+
 def test_check_changes_nothing(node: Node) -> None:
     for _ in ("before the first start", "after it"):
         before = files(node.dir)
@@ -137,11 +145,11 @@ def test_check_of_a_gateway_loads_the_files_it_names(tmp_path: pathlib.Path, lin
     assert checked.returncode == 1 and message in checked.stderr, checked.stderr
 
 
-def test_a_new_node_refuses_the_public_address_of_another(home: Cluster, node: Node) -> None:
-    (other,) = home.ctl("status")["nodes"]
-    node.configure(rpc_secret=(home.dir / "data/rpc_secret").read_text().strip(), rpc_public_addr=other["addr"])
+def test_a_new_node_refuses_the_public_address_of_another(with_secret: Cluster, node: Node) -> None:
+    (other,) = with_secret.ctl("status")["nodes"]
+    node.configure(rpc_secret=(with_secret.dir / "data/rpc_secret").read_text().strip(), rpc_public_addr=other["addr"])
     assert not node.starts() and f"another node ({other['id'][:8]}" in node.said(), node.said()
-    assert len(home.ctl("status")["nodes"]) == 1
+    assert len(with_secret.ctl("status")["nodes"]) == 1
 
 
 def test_a_node_without_a_layout_takes_a_corrected_secret(node: Node) -> None:
@@ -157,9 +165,8 @@ def test_a_node_without_a_layout_takes_a_corrected_secret(node: Node) -> None:
     assert after["cluster"] != before["cluster"] and after["node"] == before["node"]
 
 
-def test_a_node_with_data_keeps_its_cluster(own_cluster: Cluster, node: Node) -> None:
-    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
-    cluster = own_cluster.start()
+def test_a_node_with_data_keeps_its_cluster(with_secret: Cluster, node: Node) -> None:
+    cluster = with_secret
     cluster.client().put_object(Bucket=cluster.s3["bucket"], Key="hay", Body=os.urandom(300_000))
     (process,) = cluster.processes("storage")
     cluster.stop()
@@ -177,13 +184,12 @@ def test_a_node_with_data_keeps_its_cluster(own_cluster: Cluster, node: Node) ->
     assert node.starts(), node.said()
 
 
-def test_a_member_of_a_cluster_only_warns_about_its_address(own_cluster: Cluster, node: Node) -> None:
+def test_a_member_of_a_cluster_only_warns_about_its_address(with_secret: Cluster, node: Node) -> None:
     """An upgrade must not stop a node that its peers reach by a configured address."""
-    own_cluster.options |= {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
-    (process,) = own_cluster.start().processes("storage")
-    own_cluster.stop()
+    (process,) = with_secret.processes("storage")
+    with_secret.stop()
     meta, data = (f"{process['dir']}/{name}" for name in ("meta", "data"))
-    node.configure(metadata_dir=meta, data_dir=data, rpc_secret=(own_cluster.dir / "data/rpc_secret").read_text().strip())
+    node.configure(metadata_dir=meta, data_dir=data, rpc_secret=(with_secret.dir / "data/rpc_secret").read_text().strip())
     with socket.create_server(("127.0.0.1", 0)) as taken:
         node.configure(rpc_bind_addr=f"0.0.0.0:{taken.getsockname()[1]}", bootstrap_peers=["lyon.invalid:3901"])
         node.starts()

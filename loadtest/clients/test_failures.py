@@ -227,7 +227,9 @@ def test_configuration_mistakes_are_named(own_cluster, tmp_path):
     code, said = start_daemon(pathlib.Path(cluster.info["config"][storage["name"]]))
     assert code not in (0, None) and re.search("in use|locked|already", said), said
 
-    # A port in use.
+    # A port in use. The node needs its key, or the roster would refuse it first.
+    (tmp_path / "meta").mkdir()
+    shutil.copy(pathlib.Path(storage["dir"]) / "meta/node_key.pem", tmp_path / "meta")
     with socket.socket() as sock:
         sock.bind(("127.0.0.1", 0))
         sock.listen()
@@ -252,6 +254,7 @@ def test_configuration_mistakes_are_named(own_cluster, tmp_path):
 
 
 def test_a_wrong_secret_is_said_on_both_sides(own_cluster, tmp_path):
+    own_cluster.encrypted = False
     cluster = own_cluster.start()
     gateway = cluster.processes("gateway")[0]
     secret = tmp_path / "secret"
@@ -344,13 +347,10 @@ def test_a_gateway_with_a_wrong_clock_loses_nothing(cluster, tmp_path, offset_ms
     """Its stamps are wrong, yet a read after an acknowledgement sees the write, from any gateway. Its clients have the
     right time: signatures are judged by the cluster's clocks."""
     port = free_port()
-    gateway = cluster.processes("gateway")[0]
-
-    def edit(text):
-        text = re.sub(r'(\[s3_api\][^\[]*?api_bind_addr = )"[^"]*"', rf'\1"127.0.0.1:{port}"', text)
-        return re.sub(r'(\[(?:admin|k2v_api)\][^\[]*?api_bind_addr = )"[^"]*"', r'\1"127.0.0.1:0"', text)
-
-    config = copy_config(cluster, gateway, tmp_path, edit)
+    config = tmp_path / "gateway.toml"
+    config.write_text(
+        f"{cluster.extra_gateway}[s3_api]\napi_bind_addr = '127.0.0.1:{port}'\n[admin]\napi_bind_addr = '127.0.0.1:0'\n"
+    )
     log = open(tmp_path / "log", "wb")
     child = subprocess.Popen(
         [BIN / "hayloft-gateway", "--config", config, "--clock-offset-ms", str(offset_ms)], stdout=log, stderr=log

@@ -71,8 +71,8 @@ def test_a_machine_that_lost_its_configuration(own_cluster: Cluster) -> None:
     config.unlink()
     # From another machine, where everything but its own addresses and paths is the same.
     other = pathlib.Path(cluster.info["config"]["storage2"]).read_text()
-    names = ("metadata_dir", "data_dir", "rpc_bind_addr", "rpc_public_addr", "bootstrap_peers", "api_bind_addr")
-    for name in names:
+    paths = ("metadata_dir", "data_dir", "roster_file")
+    for name in (*paths, "rpc_bind_addr", "rpc_public_addr", "bootstrap_peers", "api_bind_addr"):
         line = re.search(rf"^{name} = .*$", own, re.MULTILINE)
         assert line
         other = re.sub(rf"^{name} = .*$", lambda _, line=line: line[0], other, flags=re.MULTILINE)

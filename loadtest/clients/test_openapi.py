@@ -166,12 +166,16 @@ def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
 
 
 def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
+    """Only a cluster without a roster forgets a node."""
+
     def look() -> None:
         for name in ["GetClusterStatus", "GetClusterHealth", "GetClusterLayout", "GetClusterLayoutHistory", "GetNodeInfo"]:
             api(name)
 
     look()
     api("GetClusterStatistics")
+    assert api("GetEncryption")["state"] == "off"
+    assert api("GetRoster")["usingSecret"]
     node = cluster.processes("storage")[-1]
     role = {"id": node["node_id"], "zone": "elsewhere", "capacity": 10**9, "tags": ["ssd"]}
     api("UpdateClusterLayout", {"roles": [role], "parameters": {"zoneRedundancy": {"atLeast": 9}}})
@@ -193,7 +197,6 @@ def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
 
 def manage_machines(api: Api, directory: pathlib.Path) -> None:
     """These endpoints need a cluster with a roster."""
-    assert api("GetRoster")["usingSecret"]
     paris, lyon = Machine(directory / "paris"), Machine(directory / "lyon")
     try:
         paris.init()
@@ -211,13 +214,23 @@ def manage_machines(api: Api, directory: pathlib.Path) -> None:
 
 @pytest.mark.parametrize("extended", ["true", "false"])
 def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
-    own_cluster.options.update(storage=4, zones=4, gateways=1)
+    own_cluster.options.update(gateways=1)
     api = Api(own_cluster.start(), extended)
+    assert api("GetEncryption")["state"] == "on"
     use_tokens_and_keys(api)
     block = use_buckets(api, own_cluster)
     migrate(api, own_cluster)
     operate_nodes(api, own_cluster, block)
-    remove_a_dead_node(api, own_cluster)
+    api("GetClusterHealth")
+    own_cluster.stop()
+    (tmp_path / "secret").mkdir()
+    with_secret = Cluster(tmp_path / "secret", encrypted=False, storage=4, zones=4, gateways=1)
+    try:
+        api.admin = with_secret.start().info["admin"]
+        with_secret.client().put_object(Bucket="dev", Key="moved", Body=os.urandom(100_000))
+        remove_a_dead_node(api, with_secret)
+    finally:
+        with_secret.stop()
     manage_machines(api, tmp_path)
     assert api.succeeded == set(OPERATIONS)
 

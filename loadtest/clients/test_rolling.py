@@ -43,6 +43,7 @@ def replace_all(cluster: Cluster, programs: pathlib.Path = BIN) -> None:
 
 
 def test_the_clusters_secret_is_changed_in_three_rounds_of_restarts(own_cluster: Cluster) -> None:
+    own_cluster.encrypted = False
     cluster = own_cluster.start()
     secret = cluster.dir / "data/rpc_secret"
     first = secret.read_text()

@@ -15,7 +15,6 @@ import shutil
 import socket
 import subprocess
 import time
-import tomllib
 from collections.abc import Iterator
 
 import boto3
@@ -72,10 +71,9 @@ def tls(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """One gateway more, with TLS: its address and certificate."""
     directory = tmp_path_factory.mktemp("tls")
     certificate, key = make_certificate(directory)
-    given = tomllib.loads(pathlib.Path(cluster.info["config"]["gateway1"]).read_text())
     port = free_port()
     (directory / "gateway.toml").write_text(
-        f"storage_peers = {given['storage_peers']}\nrpc_secret_file = '{given['rpc_secret_file']}'\n"
+        f"{cluster.extra_gateway}"
         f"[s3_api]\napi_bind_addr = '127.0.0.1:{port}'\ntls_cert = '{certificate}'\ntls_key = '{key}'\n"
         f"[admin]\napi_bind_addr = '127.0.0.1:{free_port()}'\n"
     )

@@ -1,4 +1,4 @@
-# Ansible's S3 modules, with their defaults. Where the operator has not declared that all disks are encrypted, `encrypt` must be off.
+# Ansible's S3 modules, with their defaults. `s3_object` asks for AES256.
 - hosts: localhost
   gather_facts: false
   module_defaults:
@@ -11,7 +11,7 @@
     - amazon.aws.s3_bucket: {name: by-ansible, versioning: true, tags: {team: web}}
       register: again
     - ansible.builtin.assert: {that: ["made.changed", "not again.changed"]}
-    - amazon.aws.s3_object: {bucket: by-ansible, object: a/b c.yml, src: "{{ playbook_dir }}/playbook.yml", mode: put, encrypt: false}
+    - amazon.aws.s3_object: {bucket: by-ansible, object: a/b c.yml, src: "{{ playbook_dir }}/playbook.yml", mode: put}
     - amazon.aws.s3_object: {bucket: by-ansible, object: a/b c.yml, dest: "{{ folder }}/back.yml", mode: get}
     - amazon.aws.s3_object_info: {bucket_name: by-ansible, object_name: a/b c.yml}
     - community.aws.s3_lifecycle: {name: by-ansible, expiration_days: 30, prefix: logs/, status: enabled}
