@@ -2,7 +2,7 @@
 //! (`seeds/planted.txt`). `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
 use clap::ValueEnum;
-use hayloft_loadtest::sim::{Bug, Members, Options, Workload, simulate};
+use hayloft_loadtest::sim::{Bug, Dishonesty, Encryption, Members, Options, Workload, simulate};
 use std::process::Command;
 
 /// Seeds that run each time, and for how many virtual seconds. The first runs with all tests.
@@ -15,6 +15,14 @@ const SECONDS: u64 = 5;
 const SEARCHED_SEEDS: u64 = 100;
 /// Planted bugs that `src/sim/staged.rs` finds instead of a seed.
 const STAGED: [Bug; 3] = [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen];
+/// The planted bugs of encryption, with what the checks must report. Nearly every seed finds them.
+const OF_ENCRYPTION: [(Bug, &str); 5] = [
+    (Bug::EtagInCondition, "E1: an ETag in hexadecimal was sent"),
+    (Bug::BlockKeyReused, "reused a key and nonce"),
+    (Bug::PlaintextAccepted, "E4: an invention took effect"),
+    (Bug::MisplacedAccepted, "marked data that is not what was written"),
+    (Bug::RetireEarly, "E5: "),
+];
 
 fn options(seed: u64) -> Options {
     Options { seed, seconds: Some(SECONDS), ..Options::default() }
@@ -88,6 +96,66 @@ fn a_cluster_is_converted_from_the_secret_under_load() {
     passes(options, " --members conversion", &["put: ok", "conversion: done", "roles: refused"]);
 }
 
+fn encrypted(seed: u64) {
+    let options =
+        Options { encryption: Some(Encryption::On), dishonest: Some(Dishonesty::Off), ..options(seed) };
+    passes(options, " --encryption on --dishonest off", &["put: ok", "marked read: ok"]);
+}
+
+fn converted(seed: u64) {
+    let options = Options { encryption: Some(Encryption::Conversion), ..options(seed) };
+    passes(options, " --encryption conversion", &["put: ok", "keys: retired", "marked read: ok"]);
+}
+
+fn rotated(seed: u64) {
+    let workload = Some(Workload::Versions);
+    let options = Options { encryption: Some(Encryption::Rotation), workload, ..options(seed) };
+    passes(options, " --encryption rotation --workload versions", &["keep: ok", "keys: retired"]);
+}
+
+fn with_forged_replies(seed: u64) {
+    let options = Options { dishonest: Some(Dishonesty::Replies), k2v: true, ..options(seed) };
+    passes(options, " --dishonest replies --k2v", &["put: ok", "k2v read: ok", "forgery: without effect"]);
+}
+
+fn with_forged_tables(seed: u64) {
+    let options = Options { dishonest: Some(Dishonesty::Tables), ..options(seed) };
+    passes(options, " --dishonest tables", &["put: ok", "forgery: without effect"]);
+}
+
+#[test]
+fn new_gateways_read_everything_with_the_recovery_key() {
+    let options = Options { encryption: Some(Encryption::On), recovery: true, ..options(FIRST) };
+    passes(
+        options,
+        " --encryption on --recovery",
+        &["put: ok", "recovery: gateways replaced", "marked read: ok"],
+    );
+}
+
+#[test]
+fn a_cluster_is_encrypted_under_load() {
+    converted(FIRST);
+}
+
+#[test]
+fn keys_are_rotated_under_load() {
+    rotated(FIRST);
+}
+
+#[test]
+fn forged_replies_are_never_used() {
+    with_forged_replies(FIRST);
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn more_seeds_pass_with_encryption() {
+    for run in [encrypted, converted, rotated, with_forged_replies, with_forged_tables] {
+        OTHERS.take(3).for_each(run);
+    }
+}
+
 #[test]
 #[ignore = "long: deploy/scripts/test.sh simulator"]
 fn more_seeds_pass() {
@@ -128,11 +196,12 @@ fn seed_lines(file: &str) -> impl Iterator<Item = (&str, &str, Options)> {
 fn regression_seeds_pass(is_selected: impl Fn(Workload) -> bool) {
     let (mut ran, mut failures) = (0, Vec::new());
     for (line, name, options) in seed_lines(include_str!("../seeds/sim.txt")) {
-        let without_k2v = name.strip_suffix("+k2v");
-        let workload = Workload::from_str(without_k2v.unwrap_or(name), false).expect(line);
+        let words: Vec<&str> = name.split('+').collect();
+        let workload = Workload::from_str(words[0], false).expect(line);
         if is_selected(workload) {
-            let report =
-                simulate(&Options { workload: Some(workload), k2v: without_k2v.is_some(), ..options });
+            let k2v = words.contains(&"k2v");
+            let encryption = (!words.contains(&"encryption")).then_some(Encryption::Off);
+            let report = simulate(&Options { workload: Some(workload), k2v, encryption, ..options });
             ran += 1;
             if !report.passed() {
                 failures.push(format!("{line}\n{}", report.explain(3)));
@@ -200,8 +269,21 @@ fn planted_bugs_are_found() {
 }
 
 #[test]
+fn planted_bugs_of_encryption_are_found_by_their_checks() {
+    for (bug, symptom) in OF_ENCRYPTION {
+        let finds = |seed: u64| {
+            let options =
+                Options { seed, nodes: Some(3), seconds: Some(2), bug: Some(bug), ..Options::default() };
+            simulate(&options).faults.iter().any(|fault| fault.contains(symptom))
+        };
+        assert!((0..10).any(finds), "no seed reports {symptom:?} for {bug:?}");
+    }
+}
+
+#[test]
 fn every_planted_bug_has_a_seed_or_is_staged() {
-    let covered: Vec<Bug> = planted_bugs().map(|(bug, _)| bug).chain(STAGED).collect();
+    let elsewhere = STAGED.into_iter().chain(OF_ENCRYPTION.map(|(bug, _)| bug));
+    let covered: Vec<Bug> = planted_bugs().map(|(bug, _)| bug).chain(elsewhere).collect();
     for bug in Bug::value_variants() {
         assert!(covered.contains(bug), "add a seed for {bug:?} to seeds/planted.txt");
     }

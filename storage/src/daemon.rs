@@ -128,6 +128,14 @@ impl Running {
 
 /// Starts a node. Must be called on a tokio runtime; may block for as long as it takes to open the disks.
 pub async fn start(parts: Parts) -> anyhow::Result<Running> {
+    start_wrapped(parts, |handler| handler).await
+}
+
+/// As [`start`], with `wrap` around the handler that peers reach. The simulator makes a node dishonest with it.
+pub async fn start_wrapped(
+    parts: Parts,
+    wrap: impl FnOnce(Arc<dyn server::Handler>) -> Arc<dyn server::Handler>,
+) -> anyhow::Result<Running> {
     let (env, engine) = (parts.env.clone(), parts.engine.clone());
     let (secure, trust) = (parts.secure.clone(), parts.trust.clone());
     let id = secure.local_id();
@@ -223,6 +231,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
+    let service = wrap(service);
     let mut server = server::serve(env.clone(), listener, local, secure.clone(), member, service, parts.rpc);
     server.add_listener(pool.listen_at_bridges());
     if let Some(addr) = parts.rpc_public_addr {

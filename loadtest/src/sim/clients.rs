@@ -15,7 +15,7 @@ use hayloft_common::limits::MIN_PART_SIZE;
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, ListRequest, ListStart,
-    Listed, NamedPart, PutObject, UploadRef,
+    Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
 };
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// Keys below have a history of their own (`contend`), and are not looked for in listings.
 pub(super) const CONTENDED: &str = "cas/";
-/// The only bucket.
+/// The bucket of the workloads.
 pub(super) const BUCKET: &str = "simulated";
 /// A client gives up on a request after this long, as HTTP clients do.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -251,7 +251,8 @@ impl Site {
         let result = self.request(("copy", named.len), gateway, move |front| {
             Box::pin(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let copy = CopyObject { bucket, key: name, metadata: Some(metadata), checksum: None };
+                let (metadata, encryption) = (Some(metadata), RequestedEncryption::default());
+                let copy = CopyObject { bucket, key: name, metadata, checksum: None, encryption };
                 front.gateway.objects.copy(&head, copy).await.map(drop)
             })
         });

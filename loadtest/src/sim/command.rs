@@ -1,7 +1,7 @@
 //! `hayloft-loadtest sim` and `meta`.
 
 use super::meta;
-use super::options::{Bug, Members, Options, Workload};
+use super::options::{Bug, Dishonesty, Encryption, Members, Options, Workload};
 use super::report::Report;
 use super::run::simulate;
 use anyhow::{Context as _, bail};
@@ -56,6 +56,15 @@ pub struct SimArgs {
     /// Whether some zones are behind NAT; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL")]
     nat: Option<bool>,
+    /// Whether the cluster is encrypted, and whether its keys change; drawn from the seed if not given.
+    #[arg(long)]
+    encryption: Option<Encryption>,
+    /// What one storage node of an encrypted cluster forges; drawn from the seed if not given.
+    #[arg(long)]
+    dishonest: Option<Dishonesty>,
+    /// End an encrypted run by replacing all gateways with the recovery key; otherwise the seed decides.
+    #[arg(long)]
+    recovery: bool,
     /// Go on behind a failing seed.
     #[arg(long)]
     keep_going: bool,
@@ -95,6 +104,9 @@ impl SimArgs {
             k2v,
             members: self.members,
             nat: self.nat,
+            encryption: self.encryption,
+            dishonest: self.dishonest,
+            recovery: self.recovery,
             echo,
         }
     }
@@ -109,7 +121,14 @@ impl SimArgs {
         let members =
             self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
         let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
-        format!("hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{members}{nat}")
+        let encryption =
+            self.encryption.map(|mode| format!(" --encryption {}", mode.name())).unwrap_or_default();
+        let dishonest =
+            self.dishonest.map(|what| format!(" --dishonest {}", what.name())).unwrap_or_default();
+        let recovery = if self.recovery { " --recovery" } else { "" };
+        format!(
+            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{members}{nat}{encryption}{dishonest}{recovery}"
+        )
     }
 }
 

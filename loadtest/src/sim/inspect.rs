@@ -1,5 +1,6 @@
 //! Looks directly into the storage nodes' engines and disks, for the checks of a cluster at rest. Changes nothing.
 
+use super::forge::Invention;
 use super::net::HostId;
 use super::world::World;
 use crate::check::{ClusterView, NodeView, RowState};
@@ -7,13 +8,15 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use hayloft_common::block;
 use hayloft_common::codec;
+use hayloft_common::crypt::{Generation, Keys};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::UploadId;
-use hayloft_common::layout::{ActiveLayout, Phase, waits_for};
+use hayloft_common::layout::{ActiveLayout, Partition, Phase, waits_for};
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::schema::{
     BlockRefRow, K2vItemRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId, UploadRow,
 };
+use hayloft_common::sealing::{self, Sealable};
 use hayloft_proto::message::table::{IndexCounters, ReadCounters};
 use hayloft_storage::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step, View};
@@ -28,7 +31,7 @@ use std::sync::Arc;
 
 /// Everything all nodes hold. `Err`: the cluster is not at rest yet, or cannot be read.
 pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<ClusterView> {
-    let mut nodes = Vec::new();
+    let (mut nodes, keys) = (Vec::new(), world.cluster_keys());
     let mut newest: Option<Arc<ActiveLayout>> = None;
     for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
         let node = world.node(host).with_context(|| format!("{} is not up", world.name(host)))?;
@@ -51,24 +54,77 @@ pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<
             );
         }
         newest = Some(layout);
-        nodes.push(look_at(world, host, &node, with_blocks).await.with_context(|| world.name(host))?);
+        nodes.push(
+            look_at(world, host, &node, keys.as_ref(), with_blocks)
+                .await
+                .with_context(|| world.name(host))?,
+        );
     }
     let layout = newest.context("no node is up")?;
     Ok(ClusterView { layout: (*layout).clone(), nodes })
+}
+
+/// Describes the rows of running nodes, in the partitions that they hold, which are not sealed under `generation`.
+pub(super) fn rows_of_other_generations(
+    world: &World,
+    generation: Generation,
+) -> anyhow::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
+        let Some(node) = world.node(host) else { continue };
+        let (view, layout) = (node.rows.engine.snapshot(), node.control.cluster.layout());
+        for table in TableId::ALL {
+            let mut count = 0;
+            for (key, value) in rows_of(&*view, table)? {
+                let partition = key.first_chunk::<2>().map(|number| Partition(u16::from_be_bytes(*number)));
+                if partition.is_some_and(|partition| layout.holds(node.id, partition)) {
+                    let theirs = sealing::generation_of(table, &Stored::parse(table, &key, &value)?.short)?;
+                    count += usize::from(theirs.is_some_and(|theirs| theirs != generation));
+                }
+            }
+            if count > 0 {
+                found.push(format!(
+                    "{} has {count} {} rows of another generation",
+                    world.name(host),
+                    table.name()
+                ));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The stored keys and values of a table.
+fn rows_of(view: &dyn View, table: TableId) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+    let mut rows = Vec::new();
+    view.scan(Space::Table(table), &KeyRange::all(), Direction::Forward, &mut |key, value| {
+        rows.push((key.clone(), value.clone()));
+        Step::Next
+    })?;
+    Ok(rows)
 }
 
 async fn look_at(
     world: &World,
     host: HostId,
     node: &Arc<Node>,
+    keys: Option<&Keys>,
     with_blocks: bool,
 ) -> anyhow::Result<NodeView> {
     let engine = node.rows.engine.snapshot();
     let mut view = NodeView { name: world.name(host), id: node.id, ..NodeView::default() };
     let now_micros = world.earliest_clock();
     let keeps_items = world.knobs.keeps_item_tombstones();
-    let mut reader =
-        Reader { view: &*engine, out: &mut view, counts: BTreeMap::new(), now_micros, keeps_items };
+    let inventions = world.forger.inventions();
+    let mut reader = Reader {
+        view: &*engine,
+        out: &mut view,
+        counts: BTreeMap::new(),
+        now_micros,
+        keeps_items,
+        keys,
+        inventions,
+    };
     reader.rows()?;
     let counts = std::mem::take(&mut reader.counts);
     let bits = node.control.cluster.layout().current.bits;
@@ -145,6 +201,10 @@ struct Reader<'a> {
     now_micros: u64,
     /// Tombstones of K2V items are kept for longer than the run.
     keeps_items: bool,
+    /// `None` in an unencrypted cluster.
+    keys: Option<&'a Keys>,
+    /// The rows of a dishonest node, which cannot be opened.
+    inventions: Vec<Invention>,
 }
 
 impl Reader<'_> {
@@ -153,12 +213,7 @@ impl Reader<'_> {
         table: TableId,
         mut visit: impl FnMut(&mut Self, Stored, Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let mut rows = Vec::new();
-        self.view.scan(Space::Table(table), &KeyRange::all(), Direction::Forward, &mut |key, value| {
-            rows.push((key.clone(), value.clone()));
-            Step::Next
-        })?;
-        for (key, value) in rows {
+        for (key, value) in rows_of(self.view, table)? {
             let stored = Stored::parse(table, &key, &value)?;
             let state = RowState { hash: stored.hash, live: stored.live, stays: false };
             self.out.rows.insert((table, key.to_vec()), state);
@@ -172,12 +227,26 @@ impl Reader<'_> {
         self.view.get(Space::Detail, &place)?.context("a row's detail is missing")
     }
 
-    fn row<R: Row>(&self, stored: &Stored, key: &[u8]) -> anyhow::Result<R> {
+    /// The whole row, opened.
+    fn row<R: Sealable>(&self, stored: &Stored, key: &[u8]) -> anyhow::Result<R> {
         let mut row: R = codec::decode(&stored.short)?;
         if stored.has_detail {
             row.attach(&self.detail(R::TABLE, key)?)?;
         }
+        if let Some(keys) = self.keys
+            && !self.is_invented(&row)
+        {
+            row.open(keys).with_context(|| format!("the {} row {}", R::TABLE.name(), hex::encode(key)))?;
+        }
         Ok(row)
+    }
+
+    fn is_invented<R: Row>(&self, row: &R) -> bool {
+        self.inventions.iter().any(|Invention { place, .. }| {
+            place.table == R::TABLE
+                && place.sort_key == row.sort_key()
+                && place.partition_key == row.partition_key()
+        })
     }
 
     fn count<R: React>(&mut self, row: &R, key: &Bytes) {
@@ -206,11 +275,14 @@ impl Reader<'_> {
             let row: ObjectRow = this.row(&stored, &key)?;
             this.count(&row, &key);
             if let Some(version) = row.live() {
-                let blocks = match version.detail.as_ref().map(|detail| &detail.data) {
+                let data = version.detail.as_ref().map(|detail| &detail.data);
+                let is_plain = this.keys.is_some() && data.is_some_and(ObjectData::has_plain_blocks);
+                anyhow::ensure!(!is_plain, "the object {} of an encrypted cluster has plain blocks", row.key);
+                let blocks = match data {
                     Some(ObjectData::Blocks(blocks)) => blocks.iter().map(|block| block.hash).collect(),
                     _ => BTreeSet::new(),
                 };
-                this.out.wanted.insert(version.id, blocks);
+                this.out.wanted.insert(version.blocks_id(), blocks);
             }
             Ok(())
         })?;

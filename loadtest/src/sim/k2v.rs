@@ -74,7 +74,7 @@ fn written_twice(item: &Item) -> Option<Bytes> {
     values.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone())
 }
 
-fn as_domain(error: &K2vError) -> DomainError {
+pub(super) fn as_domain(error: &K2vError) -> DomainError {
     match error {
         K2vError::Unavailable(_) => DomainError::Unavailable { detail: error.to_string(), is_unknown: true },
         _ => DomainError::Internal(error.to_string()),

@@ -4,11 +4,12 @@
 //! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
-//! healed the cluster answers. It also checks joining, removal and roles (`members`).
+//! healed the cluster answers. It also checks joining, removal and roles (`members`), and secrecy, key changes and
+//! forgeries (`encryption`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options net seams secure log knobs` ← `world` ← `faults liveness inspect` ← `clients` ← `members` ←
-//! `operator k2v` ← `workload contend keep settle health` ← `run` ← `meta` ← `command`.
+//! From below: `options scan net seams secure log knobs forge` ← `world` ← `faults liveness inspect` ← `clients` ← `members` ←
+//! `operator k2v` ← `workload contend keep settle health encryption` ← `run` ← `meta` ← `command`.
 
 #[cfg(test)]
 mod bridged;
@@ -16,7 +17,9 @@ mod clients;
 mod command;
 mod contend;
 mod content;
+mod encryption;
 mod faults;
+mod forge;
 mod health;
 #[cfg(test)]
 mod idle;
@@ -39,6 +42,7 @@ mod report;
 #[cfg(test)]
 mod round_trips;
 mod run;
+mod scan;
 mod seams;
 mod secure;
 mod settle;
@@ -50,6 +54,6 @@ mod workload;
 mod world;
 
 pub use command::{MetaArgs, SimArgs, run, run_meta};
-pub use options::{Bug, Members, Options, Workload};
+pub use options::{Bug, Dishonesty, Encryption, Members, Options, Workload};
 pub use report::Report;
 pub use run::simulate;

@@ -8,6 +8,7 @@
 //! connection carries nothing and neither end is told. Must be survived: all of it. Out of scope: corrupted bytes (TLS refuses
 //! them), bandwidth (the WAN emulator's job).
 
+use super::scan::Scanner;
 use async_trait::async_trait;
 use bytes::{Buf as _, Bytes};
 use hayloft_common::env::{Accepted, BoxStream, Listener, Net};
@@ -67,6 +68,7 @@ struct State {
     digest: u64,
     writes: u64,
     bytes: u64,
+    scanner: Option<Scanner>,
 }
 
 impl State {
@@ -154,6 +156,7 @@ impl SimNetwork {
             digest: 0,
             writes: 0,
             bytes: 0,
+            scanner: None,
         })))
     }
 
@@ -264,6 +267,16 @@ impl SimNetwork {
         (state.writes, state.bytes, format!("{:016x}", state.digest))
     }
 
+    /// Scans everything that is written from now on.
+    pub(super) fn set_scanner(&self, scanner: Scanner) {
+        self.0.lock().scanner = Some(scanner);
+    }
+
+    /// What the scanner has found.
+    pub(super) fn found(&self) -> BTreeSet<&'static str> {
+        self.0.lock().scanner.as_ref().map(|scanner| scanner.found.clone()).unwrap_or_default()
+    }
+
     fn pipe(&self, link: Link) -> Arc<Mutex<Pipe>> {
         let pipe = Arc::new(Mutex::new(Pipe::default()));
         let mut state = self.0.lock();
@@ -291,6 +304,8 @@ struct Pipe {
     reader_gone: Option<Instant>,
     /// Its NAT mapping is gone: nothing arrives any more, not even a reset.
     unmapped: bool,
+    /// The last bytes that were written, for the scanner.
+    tail: Vec<u8>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -398,6 +413,9 @@ impl AsyncWrite for SimStream {
             if random.is_multiple_of(8) { 1 + (random >> 8) as usize % data.len() } else { data.len() };
         let at = Instant::now() + state.delay((this.local, this.remote));
         state.note((this.local, this.remote), &data[..take]);
+        if let Some(scanner) = &mut state.scanner {
+            scanner.scan_stream(&mut pipe.tail, &data[..take]);
+        }
         pipe.push(at, Item::Data(Bytes::copy_from_slice(&data[..take])));
         if let Some(reader) = pipe.reader.take() {
             reader.wake();

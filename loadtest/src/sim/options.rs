@@ -35,6 +35,16 @@ pub enum Bug {
     RosterGoesBack,
     /// Members keep their open connections with a removed machine.
     RemovalKeepsConnections,
+    /// Gateways of an encrypted cluster accept rows that are not authenticated.
+    PlaintextAccepted,
+    /// Gateways accept a genuine row in answer to a request for another one.
+    MisplacedAccepted,
+    /// Gateways send the ETag of a client's condition to the storage nodes.
+    EtagInCondition,
+    /// Gateways encrypt different blocks with the same key.
+    BlockKeyReused,
+    /// Gateways retire the old keys without sealing all rows again.
+    RetireEarly,
 }
 
 /// What clients do.
@@ -59,6 +69,70 @@ pub enum Members {
     Joining,
     /// The cluster is converted from the secret to a roster while clients work.
     Conversion,
+}
+
+/// Whether the cluster is encrypted, and whether its keys change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Encryption {
+    #[default]
+    Off,
+    /// Encrypted from the start.
+    On,
+    /// The cluster is encrypted while clients work.
+    Conversion,
+    /// Encrypted from the start; the keys are rotated while clients work.
+    Rotation,
+}
+
+/// What one storage node of an encrypted cluster forges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Dishonesty {
+    #[default]
+    Off,
+    /// The rows in its replies to gateways.
+    Replies,
+    /// Also rows in its tables, which honest nodes then copy.
+    Tables,
+}
+
+impl Encryption {
+    /// The name on the command line.
+    pub(super) fn name(self) -> String {
+        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    pub(super) fn is_on_from_start(self) -> bool {
+        matches!(self, Self::On | Self::Rotation)
+    }
+
+    pub(super) fn changes_keys(self) -> bool {
+        matches!(self, Self::Conversion | Self::Rotation)
+    }
+
+    /// Keys need a roster in which the secret is retired.
+    pub(super) fn works_with(self, members: Members) -> bool {
+        match members {
+            Members::Secret => self == Self::Off,
+            Members::Conversion => !self.is_on_from_start(),
+            Members::Roster | Members::Joining => true,
+        }
+    }
+}
+
+impl Dishonesty {
+    /// The name on the command line.
+    pub(super) fn name(self) -> String {
+        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// Gateways accept forged plaintext until a conversion ends, and a forged row in the tables cannot be sealed again.
+    pub(super) fn works_with(self, encryption: Encryption) -> bool {
+        match self {
+            Self::Off => true,
+            Self::Replies => encryption.is_on_from_start(),
+            Self::Tables => encryption == Encryption::On,
+        }
+    }
 }
 
 impl Members {
@@ -96,6 +170,11 @@ impl Bug {
             Self::InvitationTwice => &[PlantedBug::InvitationTwice],
             Self::RosterGoesBack => &[PlantedBug::RosterGoesBack],
             Self::RemovalKeepsConnections => &[PlantedBug::RemovalKeepsConnections],
+            Self::PlaintextAccepted => &[PlantedBug::PlaintextAccepted],
+            Self::MisplacedAccepted => &[PlantedBug::MisplacedAccepted],
+            Self::EtagInCondition => &[PlantedBug::EtagInCondition],
+            Self::BlockKeyReused => &[PlantedBug::BlockKeyReused],
+            Self::RetireEarly => &[PlantedBug::RetireEarly],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
         };
         bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
@@ -114,7 +193,22 @@ impl Bug {
             | Self::WrittenTwice
             | Self::InvitationTwice
             | Self::RosterGoesBack
-            | Self::RemovalKeepsConnections => Workload::Objects,
+            | Self::RemovalKeepsConnections
+            | Self::PlaintextAccepted
+            | Self::MisplacedAccepted
+            | Self::EtagInCondition
+            | Self::BlockKeyReused
+            | Self::RetireEarly => Workload::Objects,
+        }
+    }
+
+    /// The encryption and the dishonesty that show it.
+    fn encryption(self) -> (Encryption, Dishonesty) {
+        match self {
+            Self::PlaintextAccepted | Self::MisplacedAccepted => (Encryption::On, Dishonesty::Replies),
+            Self::EtagInCondition | Self::BlockKeyReused => (Encryption::On, Dishonesty::Off),
+            Self::RetireEarly => (Encryption::Rotation, Dishonesty::Off),
+            _ => (Encryption::Off, Dishonesty::Off),
         }
     }
 
@@ -141,6 +235,12 @@ pub struct Options {
     pub members: Option<Members>,
     /// Whether some zones are behind NAT; drawn from the seed if not given.
     pub nat: Option<bool>,
+    /// Drawn from the seed if not given.
+    pub encryption: Option<Encryption>,
+    /// Drawn from the seed if not given.
+    pub dishonest: Option<Dishonesty>,
+    /// An encrypted run ends with the recovery of all gateways. Otherwise the seed decides.
+    pub recovery: bool,
     /// Show events as they come, on standard error.
     pub echo: bool,
 }
@@ -148,5 +248,16 @@ pub struct Options {
 impl Options {
     pub(super) fn workload(&self) -> Workload {
         self.workload.or(self.bug.map(Bug::workload)).unwrap_or(Workload::Objects)
+    }
+
+    /// What was asked for, or what a dishonest node or the bug needs. `None` if the seed decides.
+    pub(super) fn encryption(&self) -> Option<Encryption> {
+        let is_dishonest = self.dishonest.is_some_and(|dishonesty| dishonesty != Dishonesty::Off);
+        self.encryption.or(is_dishonest.then_some(Encryption::On)).or(self.bug.map(|bug| bug.encryption().0))
+    }
+
+    /// What was asked for, or what the bug needs. `None` if the seed decides.
+    pub(super) fn dishonesty(&self) -> Option<Dishonesty> {
+        self.dishonest.or(self.bug.map(|bug| bug.encryption().1))
     }
 }

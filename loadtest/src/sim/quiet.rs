@@ -4,7 +4,7 @@
 use super::clients::{BUCKET, Failure, Site};
 use super::knobs::Knobs;
 use super::log::Log;
-use super::options::{Bug, Members, Options, Workload};
+use super::options::{Bug, Encryption, Members, Options, Workload};
 use super::run::set_up;
 use super::world::World;
 use bytes::Bytes;
@@ -35,6 +35,7 @@ async fn cluster(
         bug,
         members: Some(Members::Secret),
         nat: Some(false),
+        encryption: Some(Encryption::Off),
         ..Options::default()
     };
     let mut knobs = Knobs::draw(&options);

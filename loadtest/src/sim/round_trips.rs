@@ -3,7 +3,9 @@
 
 use super::bridged::behind_nat;
 use super::clients::{BUCKET, Failure, Site};
+use super::knobs::Knobs;
 use super::net::Inbound;
+use super::options::{Encryption, Members};
 use super::quiet::{self, BLOCK, ONE_WAY};
 use hayloft_gateway::domain::{DomainError, ListRequest, ListVersions, Precondition, PutDone};
 use std::time::Duration;
@@ -28,8 +30,12 @@ fn round_trips(took: Duration) -> u32 {
     trips.round() as u32
 }
 
-fn on_a_cluster<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
-    quiet::on_a_cluster(None, &[Duration::ZERO], true, test);
+/// Runs `test` without and with encryption, which must not cost a round trip.
+fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(Site) -> F) {
+    quiet::on_a_cluster(None, &[Duration::ZERO], true, &test);
+    let encrypt =
+        |knobs: &mut Knobs| (knobs.members.kind, knobs.encryption.mode) = (Members::Roster, Encryption::On);
+    quiet::on_a_changed_cluster((None, &[Duration::ZERO], true), encrypt, &test);
 }
 
 #[test]

@@ -8,8 +8,9 @@ use super::log::{FAULT, Log};
 use super::options::{Bug, Options};
 use super::report::Report;
 use super::world::{Front, Standing, World};
-use super::{contend, faults, health, k2v, keep, members, operator, settle, workload};
+use super::{contend, encryption, faults, health, k2v, keep, members, operator, settle, workload};
 use crate::check;
+use hayloft_common::crypt;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_gateway::domain::{DomainError, NewBucket};
 use std::collections::BTreeMap;
@@ -44,14 +45,20 @@ pub(super) async fn whole(options: &Options) -> Report {
     let log = Log::new(Instant::now(), options.echo);
     let knobs = Knobs::draw(options);
     log.event("t", format!("seed {}: {knobs:?}", options.seed));
+    crypt::ledger::start();
     let world = World::new(options, knobs, log.clone());
     let site = Site::new(world.clone());
     let contest = Contest::default();
-    match set_up(&world).await {
+    let ready = async {
+        set_up(&world).await?;
+        encryption::set_up(&site).await
+    };
+    match ready.await {
         Ok(()) => rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice)).await,
         Err(error) => world.fault(format!("set-up failed: {error:#}")),
     }
     members::check_roles(&site).await;
+    encryption::judge(&site, crypt::ledger::finish());
     health::check(&site).await;
     let (writes, bytes, digest) = world.network.digest();
     log.event("t", format!("network: {writes} writes, {bytes} bytes, {digest}"));
@@ -71,6 +78,7 @@ pub(super) async fn whole(options: &Options) -> Report {
 
 /// Starts everything, applies a layout, makes the bucket, and lets every gateway see it: without faults.
 pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
+    world.knobs.check_encryption()?;
     for host in world.hosts() {
         world.start(host);
     }
@@ -133,10 +141,11 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
     let ledger = Ledger::new(1);
     world.tester.spawn("network digest", digests(world.clone()));
     members::start(site);
-    for _ in 0..world.knobs.rounds {
+    for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
+        encryption::start_round(site, until);
         let following = futures::future::join_all(followers.into_iter().map(|f| f.run(until)));
         world.tester.spawn("restarts", contend::restarts(world.clone(), until));
         let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
@@ -156,10 +165,14 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
         tokio::time::sleep((until + FAULTS_END).saturating_sub(world.log.now())).await;
         faults::heal(world);
         members::finish(world).await;
+        if !encryption::finish_round(site).await {
+            return;
+        }
         tokio::time::sleep(SETTLE).await;
         members::at_rest(site).await;
         answers(site).await;
         settle::settle(world, &ledger).await;
+        encryption::before_reads(site, round == world.knobs.rounds).await;
         at_rest(site).await;
         contest.read_all(site).await;
         shelf.at_rest(site).await;
@@ -172,6 +185,7 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
                 world.fault(format!("[{key}] {what}"));
             }
         }
+        encryption::after_reads(site).await;
         if !world.faults().is_empty() {
             return;
         }

@@ -58,7 +58,8 @@ impl Knobs {
                 Joining if self.turmoil => Roster,
                 drawn => drawn,
             };
-        self.members.kind = options.members.unwrap_or(drawn);
+        let fits = options.encryption().is_none_or(|encryption| encryption.works_with(drawn));
+        self.members.kind = options.members.unwrap_or(if fits { drawn } else { Roster });
         if matches!(self.members.kind, Joining | Conversion) {
             self.mix.add(Kind::RosterDisk, 25);
         }

@@ -1,10 +1,11 @@
 //! What a seed decides before anything runs: how many hosts, where, how far apart, and settings drawn small or odd.
 
+mod encryption;
 mod members;
 mod nat;
 mod topology;
 
-pub(super) use topology::{JoinPlan, MemberKnobs, Nat, Rival};
+pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival};
 
 use super::faults::mix::Mix;
 use super::net::HostId;
@@ -92,6 +93,7 @@ pub(super) struct Knobs {
     pub(super) rpc: Limits,
     pub(super) members: MemberKnobs,
     pub(super) nat: Nat,
+    pub(super) encryption: EncryptionKnobs,
 }
 
 /// Weights of the kinds of request.
@@ -182,6 +184,7 @@ impl Knobs {
         knobs.draw_anchor(options);
         knobs.draw_members(options);
         knobs.draw_nat(options);
+        knobs.draw_encryption(options);
         knobs
     }
 
@@ -280,6 +283,7 @@ impl Knobs {
             rpc: rpc(random),
             members: MemberKnobs::default(),
             nat: Nat::default(),
+            encryption: EncryptionKnobs::default(),
         }
     }
 }

@@ -1,13 +1,23 @@
-//! The settings of a run that concern membership and reachability.
+//! The settings of a run that concern membership, reachability and encryption.
 
 use crate::sim::net::{HostId, Inbound};
-use crate::sim::options::Members;
+use crate::sim::options::{Dishonesty, Encryption, Members};
 
 /// The nodes that accept no connections from other zones.
 #[derive(Clone, Debug, Default)]
 pub(in crate::sim) struct Nat {
     pub(in crate::sim) closed: Vec<HostId>,
     pub(in crate::sim) inbound: Inbound,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::sim) struct EncryptionKnobs {
+    pub(in crate::sim) mode: Encryption,
+    pub(in crate::sim) dishonesty: Dishonesty,
+    /// The node that is dishonest, if one is.
+    pub(in crate::sim) forger: HostId,
+    /// Whether all gateways are replaced by means of the recovery key before the final reads.
+    pub(in crate::sim) ends_with_recovery: bool,
 }
 
 /// How the hosts know each other as members, and which of them join and leave.

@@ -15,7 +15,7 @@ use crate::sim::world::{Moment, Promise, Standing, World, address};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Env;
 use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Joined};
-use hayloft_proto::roster::{Invitation, InvitationState, Statement, Token};
+use hayloft_proto::roster::{Invitation, InvitationState, Roster, Statement, Token};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -218,15 +218,15 @@ impl Join {
                     None => {}
                 }
             });
-            let invitation = Invitation {
+            let invitation = |roster: &Roster| Invitation {
                 key,
                 grant: grant.clone(),
                 registrar: world.id(registrar),
                 expires_ms,
-                keys: KeyState::default(),
+                keys: if grant.gateway { roster.key_state() } else { KeyState::default() },
             };
             world.log.event(FAULT, format!("{} invites {}", world.name(gateway), grant.name));
-            sign(world, gateway, signer, |_| Statement::Invite(invitation));
+            sign(world, gateway, signer, |roster| Statement::Invite(invitation(roster)));
             self.reach(Step::Signed, applicant);
             if push(world, gateway).await.contains(&registrar) {
                 return token;

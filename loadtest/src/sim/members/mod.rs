@@ -60,7 +60,8 @@ pub(super) async fn finish(world: &World) {
     let end = world.log.now() + DONE_WITHIN;
     while world.has_chores() {
         if world.log.now() >= end {
-            return world.fault("a join, removal or conversion does not end though all is healed".into());
+            return world
+                .fault("a join, removal, conversion or new key does not end though all is healed".into());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

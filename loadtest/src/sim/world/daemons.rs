@@ -4,7 +4,7 @@ use super::{Front, Standing, World, address};
 use crate::sim::knobs::rng;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::options::Bug;
+use crate::sim::options::{Bug, Dishonesty};
 use crate::sim::seams::{SimEntropy, SimTasks};
 use crate::sim::secure::PlainSecure;
 use anyhow::Context as _;
@@ -12,9 +12,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::config::Peer;
 use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_gateway::domain::Gateway;
 use hayloft_gateway::layout::LayoutManager;
+use hayloft_gateway::reseal::Resealer;
 use hayloft_gateway::store::cluster::ClusterStore;
 use hayloft_proto::body::Body;
 use hayloft_proto::client::Pool;
@@ -23,6 +25,7 @@ use hayloft_proto::error::RpcError;
 use hayloft_proto::hello::{Member, Role};
 use hayloft_proto::k2v::K2v;
 use hayloft_proto::membership::Membership;
+use hayloft_proto::sealing::Rejections;
 use hayloft_proto::server::{Handler, Incoming};
 use hayloft_storage::blocks::{BlockConfig, DiskConfig};
 use hayloft_storage::daemon::{self, Parts};
@@ -131,9 +134,15 @@ impl World {
             snapshots: None,
             planted,
         };
-        let this = self.clone();
+        let (this, knobs) = (self.clone(), self.knobs.encryption);
+        let forger =
+            (knobs.dishonesty != Dishonesty::Off && knobs.forger == host).then(|| self.forger.clone());
+        let wrap = move |honest: Arc<dyn Handler>| match forger {
+            Some(forger) => forger.wrap(honest),
+            None => honest,
+        };
         env.spawn("start", async move {
-            match daemon::start(parts).await {
+            match daemon::start_wrapped(parts, wrap).await {
                 Ok(node) => *running.lock() = Some(node),
                 Err(error) => this.start_failed(host, &error),
             }
@@ -179,8 +188,13 @@ impl World {
         cluster.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
         let k2v = K2v::new(cluster.clone(), MAX_POLLS);
         let store = Arc::new(ClusterStore::new(cluster, self.knobs.domain.block_relay));
+        let gateway = Gateway::new(env.clone(), store, self.knobs.domain.clone());
+        // It is told of no client requests, so that it competes with them at full speed.
+        let resealer =
+            Resealer::start(&env, &gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
         let front = Front {
-            gateway: Gateway::new(env.clone(), store, self.knobs.domain.clone()),
+            gateway,
+            resealer,
             k2v,
             layout: Arc::new(LayoutManager::new(env.clone(), membership.clone())),
             membership,
@@ -217,7 +231,10 @@ impl World {
             self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
             running.node.control.cluster.pool().set_local(Arc::new(Gone));
         }
-        drop(front);
+        if let Some(front) = front {
+            let rejections = front.membership.cluster().rejections();
+            self.state.lock().rejections.extend(rejections);
+        }
     }
 
     /// Crashes everything for good.
@@ -244,6 +261,15 @@ impl World {
         let result = tokio::time::timeout(WORK_TIMEOUT, result).await;
         task.abort();
         result.ok()?.ok()
+    }
+
+    /// The nodes whose rows were rejected since the run began, once for each start of a gateway that rejected some.
+    pub(in crate::sim) fn rejections(&self) -> Vec<(NodeId, Rejections)> {
+        let mut all = self.state.lock().rejections.clone();
+        for gateway in self.gateway_hosts().filter_map(|host| self.membership(host)) {
+            all.extend(gateway.cluster().rejections());
+        }
+        all
     }
 
     /// Requests that storage nodes have refused because of their sender's role, since the run began.

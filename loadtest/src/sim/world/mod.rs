@@ -10,6 +10,7 @@ mod trust;
 
 pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
 
+use super::forge::Forger;
 use super::knobs::{Knobs, ZONES, rng};
 use super::log::{FAULT, Log};
 use super::net::{HostId, SimNetwork};
@@ -21,9 +22,11 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Role as LayoutRole, StagedChanges};
 use hayloft_gateway::domain::Gateway;
 use hayloft_gateway::layout::LayoutManager;
+use hayloft_gateway::reseal::Resealer;
 use hayloft_proto::k2v::K2v;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::roster::SigningKey;
+use hayloft_proto::sealing::Rejections;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::node::Node;
 use hayloft_storage::{disk, meta};
@@ -95,6 +98,7 @@ pub(super) struct Front {
     pub(super) k2v: Arc<K2v>,
     pub(super) layout: Arc<LayoutManager>,
     pub(super) membership: Arc<Membership>,
+    pub(super) resealer: Arc<Resealer>,
 }
 
 struct State {
@@ -104,6 +108,8 @@ struct State {
     round: u32,
     /// Requests that nodes had refused for their sender's role when they crashed.
     forbidden: u64,
+    /// The nodes whose rows gateways had rejected when they crashed.
+    rejections: Vec<(NodeId, Rejections)>,
     /// Tasks of [`World::spawn_chore`] that have not ended.
     chores: usize,
     /// What must never happen and did, outside of any key's history.
@@ -118,6 +124,8 @@ pub(super) struct World {
     pub(super) knobs: Arc<Knobs>,
     /// Seams of the tester, who never crashes.
     pub(super) tester: Env,
+    /// It has an effect only in runs with a dishonest node.
+    pub(super) forger: Forger,
     seed: u64,
     pub(super) bug: Option<Bug>,
     state: Arc<Mutex<State>>,
@@ -180,9 +188,19 @@ impl World {
             net: Arc::new(network.host(hosts.len())),
         };
         let gateways = vec![None; knobs.gateways.len()];
-        let state = State { hosts, storage, gateways, round: 0, forbidden: 0, chores: 0, faults: Vec::new() };
+        let state = State {
+            hosts,
+            storage,
+            gateways,
+            round: 0,
+            forbidden: 0,
+            rejections: Vec::new(),
+            chores: 0,
+            faults: Vec::new(),
+        };
         let (bug, state) = (options.bug, Arc::new(Mutex::new(state)));
-        let world = Self { log, network, knobs: Arc::new(knobs), tester, seed, bug, state };
+        let forger = Forger::new(rng(seed, "forger"));
+        let world = Self { log, network, knobs: Arc::new(knobs), tester, forger, seed, bug, state };
         world.found_cluster();
         world
     }
@@ -207,6 +225,11 @@ impl World {
     /// Numbers of the storage hosts.
     pub(super) fn storage_hosts(&self) -> std::ops::Range<HostId> {
         0..self.knobs.storage.len()
+    }
+
+    /// Numbers of the gateways' hosts.
+    pub(super) fn gateway_hosts(&self) -> std::ops::Range<HostId> {
+        self.storage_hosts().end..self.hosts().end
     }
 
     /// Numbers of all hosts but the tester.

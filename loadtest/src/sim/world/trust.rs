@@ -1,12 +1,15 @@
-//! The credentials of the simulated hosts: their keys, the secret, the root key and the first roster.
+//! The credentials of the simulated hosts: their keys, the secret, the recovery key and the first roster.
 
 use super::{Promise, RosterDisk, Standing, World};
 use crate::sim::knobs::rng;
 use crate::sim::net::HostId;
-use crate::sim::options::Bug;
+use crate::sim::options::{Bug, Encryption};
 use hayloft_common::config::RpcSecret;
+use hayloft_common::crypt::Keys;
 use hayloft_common::env::Env;
-use hayloft_proto::roster::{Authority, Entry, Grant, MachineKeys, Roster, SigningKey, Statement};
+use hayloft_proto::roster::{
+    Authority, Entry, Grant, MachineKeys, RecoveryKey, Roster, RosterError, SigningKey, Statement,
+};
 use hayloft_proto::roster_file::{Addresses, SavedRoster};
 use hayloft_proto::trust::Trust;
 use rand::RngExt as _;
@@ -15,8 +18,20 @@ use std::sync::Arc;
 const SECRET: [u8; 32] = [7; 32];
 
 impl World {
+    pub(in crate::sim) fn recovery_key(&self) -> RecoveryKey {
+        RecoveryKey::new(rng(self.seed, "recovery key").random())
+    }
+
     pub(in crate::sim) fn root_key(&self) -> SigningKey {
-        SigningKey::from_seed(&rng(self.seed, "root key").random())
+        self.recovery_key().root_key()
+    }
+
+    /// The keys of a running gateway, without planted bugs. `None` while the cluster is not encrypted.
+    pub(in crate::sim) fn cluster_keys(&self) -> Option<Keys> {
+        self.gateway_hosts().find_map(|host| {
+            let roster = self.membership(host)?.cluster().pool().trust().roster()?;
+            Some(Keys::new(&roster.ring_for(&self.key(host))?, roster.key_state().oldest))
+        })
     }
 
     /// It has the cluster ID of the secret, so that a cluster can be converted to it.
@@ -26,6 +41,11 @@ impl World {
 
     pub(in crate::sim) fn key(&self, host: HostId) -> SigningKey {
         self.state.lock().hosts[host].key.clone()
+    }
+
+    /// Puts a new machine in the place of a host that is down.
+    pub(in crate::sim) fn set_key(&self, host: HostId, key: SigningKey) {
+        self.state.lock().hosts[host].key = key;
     }
 
     /// Every simulated machine runs one daemon.
@@ -58,7 +78,8 @@ impl World {
         let add = |host: &HostId| {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };
-        match Roster::new(authority).with_entries(founders.iter().map(add).collect()) {
+        let roster = Roster::new(authority).with_entries(founders.iter().map(add).collect());
+        match roster.and_then(|roster| self.with_first_key(roster)) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new() };
                 for host in founders {
@@ -66,6 +87,20 @@ impl World {
                 }
             }
             Err(error) => self.fault(format!("the first roster cannot be made: {error}")),
+        }
+    }
+
+    /// Prepares the first roster for the run's encryption.
+    fn with_first_key(&self, roster: Roster) -> Result<Roster, RosterError> {
+        let mode = self.knobs.encryption.mode;
+        if mode == Encryption::Off {
+            return Ok(roster);
+        }
+        let roster = roster.signed(&Statement::RetireSecret, &self.root_key())?;
+        if mode.is_on_from_start() {
+            roster.with_new_key(&self.recovery_key(), 1, &*self.tester.entropy)
+        } else {
+            Ok(roster)
         }
     }
 

@@ -1,0 +1,259 @@
+//! Checks E4 against a dishonest node: the credentials and rights that it invents never take effect, and gateways name it and no other.
+//!
+//! The workloads and the marked data check that the rows which it alters are never used. A forged row in a node's tables makes that row
+//! unreadable, so the inventions concern only a bucket and an access key that nothing else uses.
+
+use super::Phase;
+use super::marked::{self, ensure_bucket, ensure_key, persist};
+use crate::sim::clients::{Failure, Site};
+use crate::sim::forge::{Invention, plain_object};
+use crate::sim::log::FAULT;
+use crate::sim::options::Dishonesty;
+use crate::sim::world::{Front, Standing, World};
+use hayloft_common::crdt::Lww;
+use hayloft_common::crypt::Rejection;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::{Acl, BucketPolicy, Setting as _};
+use hayloft_common::schema::{AdminTokenRow, AliasRow, KeyId, KeyRow, ObjectRow, Permissions, SettingsRow};
+use hayloft_common::stamp::{MAX_MICROS, Stamp};
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_gateway::domain::{Bucket, DomainError, ListRequest};
+use hayloft_proto::body::Body;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::message::table::{WriteMode, WriteRows};
+use hayloft_storage::commit::Job;
+use std::sync::Arc;
+
+/// A genuine bucket, for which the node invents a policy, an ACL and an object.
+const TARGET: &str = "target";
+/// A genuine key without rights, for which it invents some.
+const POWERLESS_KEY: &str = "HKpowerless";
+const INVENTED_KEY: &str = "HKinvented";
+const INVENTED_TOKEN: &str = "00000000000000000000dead";
+/// The name of the invented alias and object, and the secret of the invented credentials.
+const INVENTED: &str = "invented";
+const PUBLIC_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::target/*"}]}"#;
+const PUBLIC_ACL: &str = r#"{"Canned":"public-read-write"}"#;
+const STAMP: Stamp = Stamp { micros: MAX_MICROS / 2, writer: 0 };
+
+pub(super) async fn set_up(site: &Site) -> anyhow::Result<()> {
+    if site.world.knobs.encryption.dishonesty != Dishonesty::Off {
+        let (marked, target) = persist(site, make_targets).await?;
+        site.world.forger.set_inventions(inventions(marked, &target)?);
+    }
+    Ok(())
+}
+
+async fn make_targets(front: Front) -> Result<(BucketId, Arc<Bucket>), DomainError> {
+    ensure_key(&front, &KeyId(POWERLESS_KEY.into()), "a-genuine-secret").await?;
+    let marked = front.gateway.control.resolve(marked::BUCKET).await?;
+    Ok((marked.id(), ensure_bucket(&front, TARGET).await?))
+}
+
+fn inventions(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<Invention>> {
+    let key = |id: &str| KeyRow {
+        id: KeyId(id.into()),
+        secret: INVENTED.into(),
+        created_ms: 0,
+        deleted: false,
+        name: Lww::new(STAMP, INVENTED.into()),
+        expires_ms: Lww::new(STAMP, None),
+        create_bucket: Lww::new(STAMP, true),
+        buckets: [(marked, Lww::new(STAMP, Permissions::ALL))].into(),
+        local_aliases: [].into(),
+        sealed: None,
+    };
+    let token = AdminTokenRow {
+        id: INVENTED_TOKEN.into(),
+        secret: Hash::of(INVENTED.as_bytes()),
+        created_ms: 0,
+        deleted: false,
+        name: Lww::new(STAMP, INVENTED.into()),
+        expires_ms: Lww::new(STAMP, None),
+        scope: Lww::new(STAMP, vec!["*".into()]),
+        tag: None,
+    };
+    let policy = serde_json::to_vec(&BucketPolicy { bucket: TARGET.into(), policy: PUBLIC_POLICY.into() })?;
+    let mut settings = SettingsRow { bucket: target.id(), ..SettingsRow::default() };
+    for (number, json) in [(BucketPolicy::NUMBER, policy), (Acl::NUMBER, PUBLIC_ACL.as_bytes().to_vec())] {
+        settings.documents.insert(number, Lww::new(STAMP, Some(json.into())));
+    }
+    let shard = target.shard_of(INVENTED);
+    Ok(vec![
+        Invention::of(&key(INVENTED_KEY)),
+        Invention::of(&key(POWERLESS_KEY)),
+        Invention::of(&token),
+        Invention::of(&settings),
+        Invention::of(&AliasRow { name: INVENTED.into(), target: Lww::new(STAMP, Some(marked)) }),
+        Invention::of(&ObjectRow::current(target.id(), shard, INVENTED.into(), STAMP, plain_object())),
+    ])
+}
+
+/// Lets the node forge its replies, and in some runs its tables.
+pub(super) fn start(site: &Site) {
+    site.world.forger.set_active(true);
+    if site.world.knobs.encryption.dishonesty == Dishonesty::Tables {
+        site.world.spawn_chore("forge rows", store_inventions(site.clone()));
+    }
+}
+
+/// Writes the inventions into the partitions that the node holds. Anti-entropy then copies them to honest nodes.
+pub(super) async fn store_inventions(site: Site) {
+    let world = &site.world;
+    let host = world.knobs.encryption.forger;
+    let Some(node) = world.node(host) else { return };
+    for Invention { place, row } in world.forger.inventions() {
+        if !node.control.is_member(node.control.cluster.layout().partition_of_key(&place.partition_key)) {
+            continue;
+        }
+        let Ok(commit) = node.rows.plane().map(|plane| plane.commit.clone()) else { return };
+        let job = Job::rows(WriteRows { mode: WriteMode::Merge, rows: vec![row] });
+        if world.run_on(host, |_| async move { commit.submit(job).await.is_ok() }).await == Some(true) {
+            world
+                .log
+                .event(FAULT, format!("{} stores an invented {} row", world.name(host), place.table.name()));
+            site.tally("forgery: stored");
+        }
+    }
+}
+
+/// Each way in which an invention could take effect.
+#[derive(Clone, Copy, Debug)]
+enum Probe {
+    Key,
+    Rights,
+    KeyList,
+    Token,
+    Alias,
+    PolicyAndAcl,
+    Object,
+    Listing,
+}
+
+const PROBES: [Probe; 8] = [
+    Probe::Key,
+    Probe::Rights,
+    Probe::KeyList,
+    Probe::Token,
+    Probe::Alias,
+    Probe::PolicyAndAcl,
+    Probe::Object,
+    Probe::Listing,
+];
+
+fn exists<T>(result: Result<T, DomainError>) -> Result<bool, DomainError> {
+    match result {
+        Ok(_) => Ok(true),
+        Err(
+            DomainError::NoSuchKeyId { .. }
+            | DomainError::NoSuchBucket { .. }
+            | DomainError::NoSuchKey { .. },
+        ) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+async fn takes_effect(front: Front, probe: Probe) -> Result<bool, DomainError> {
+    let (control, objects) = (&front.gateway.control, &front.gateway.objects);
+    let is_forged = |key: &KeyRow| key.secret == INVENTED || key.create_bucket.value;
+    match probe {
+        Probe::Key => exists(control.key(&KeyId(INVENTED_KEY.into())).await),
+        Probe::Rights => {
+            let key = control.key_info(&KeyId(POWERLESS_KEY.into())).await?;
+            Ok(is_forged(&key) || !key.buckets.is_empty())
+        }
+        Probe::KeyList => {
+            let keys = control.list_keys().await?;
+            Ok(keys.iter().any(is_forged))
+        }
+        Probe::Token => {
+            let token = format!("{INVENTED_TOKEN}.{INVENTED}");
+            Ok(control.find_admin_token(&token).await?.is_some())
+        }
+        Probe::Alias => exists(control.resolve(INVENTED).await),
+        Probe::PolicyAndAcl => {
+            let target = control.resolve(TARGET).await?;
+            Ok(!control.read_settings(target.id()).await?.row.documents.is_empty())
+        }
+        Probe::Object => {
+            let target = control.resolve(TARGET).await?;
+            exists(objects.head(&target, INVENTED, None).await)
+        }
+        Probe::Listing => {
+            let target = control.resolve(TARGET).await?;
+            let list = ListRequest { max: 10, ..ListRequest::default() };
+            Ok(!objects.list(&target, list).await?.entries.is_empty())
+        }
+    }
+}
+
+/// Tries to use each invention through a gateway.
+pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) {
+    let world = &site.world;
+    let dishonesty = world.knobs.encryption.dishonesty;
+    if dishonesty == Dishonesty::Off {
+        return;
+    }
+    let probe = |probe: Probe| site.call(gateway, move |front| Box::pin(takes_effect(front, probe)));
+    let results = futures::future::join_all(PROBES.map(probe)).await;
+    for (probe, result) in PROBES.into_iter().zip(results) {
+        match result {
+            Ok(true) => world.fault(format!("E4: an invention took effect at gateway {gateway}: {probe:?}")),
+            Ok(false) => site.tally("forgery: without effect"),
+            // Honest nodes have copied the row.
+            Err(Failure::Domain(DomainError::Damaged { .. })) if dishonesty == Dishonesty::Tables => {
+                site.tally("forgery: reported as damaged");
+            }
+            Err(_) if phase == Phase::Faults => {}
+            Err(failure) => {
+                world.fault(format!("gateway {gateway}: the probe {probe:?} fails at rest: {failure}"))
+            }
+        }
+    }
+}
+
+/// Every gateway must reject an invention from the node, and name the node. They ask it directly, since a read may prefer other replicas.
+pub(super) async fn check_named(site: &Site) {
+    let world = &site.world;
+    let (host, inventions) = (world.knobs.encryption.forger, world.forger.inventions());
+    let Some(invention) = inventions.first().filter(|_| world.standing(host) == Standing::Member) else {
+        return;
+    };
+    let node = world.id(host);
+    for gateway in world.gateway_hosts() {
+        let Some(cluster) = world.membership(gateway).map(|running| running.cluster().clone()) else {
+            continue;
+        };
+        let read = invention.place.clone();
+        let asked = world.run_on(gateway, |_| async move {
+            let reply = cluster.call(node, &read, Body::empty(), CALL_DEADLINE).await.map(drop);
+            (reply, cluster.rejections().contains_key(&node))
+        });
+        match asked.await {
+            Some((Err(RpcError::RejectedRow { .. }), true)) => site.tally("forgery: node is named"),
+            other => world.fault(format!(
+                "E4: {} must reject a row of {} and name that node, but: {other:?}",
+                world.name(gateway),
+                world.name(host)
+            )),
+        }
+    }
+}
+
+/// No gateway has ever named an honest node, unless forged rows were spread to it.
+pub(super) fn check_honest_nodes(world: &World) {
+    let knobs = world.knobs.encryption;
+    if knobs.dishonesty == Dishonesty::Tables {
+        return;
+    }
+    let forger = (knobs.dishonesty == Dishonesty::Replies).then(|| world.id(knobs.forger));
+    for (node, rejections) in world.rejections() {
+        // Anti-entropy can bring a node the rows of a new generation before gossip brings the roster that explains them.
+        let is_early =
+            knobs.mode.changes_keys() && matches!(rejections.last.reason, Rejection::UnknownGeneration(_));
+        if Some(node) != forger && !is_early {
+            world.fault(format!("a gateway names the honest node {}: {}", node.short(), rejections.last));
+        }
+    }
+}

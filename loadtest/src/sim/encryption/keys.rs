@@ -1,0 +1,203 @@
+//! Converts a cluster or rotates its keys while clients work, and checks E5 when the old keys are retired.
+//!
+//! The simulator only publishes the new key, to a single member. Gossip, the gateways' resealing and the retirement are the real code.
+
+use super::marked;
+use crate::sim::clients::{BUCKET, Site};
+use crate::sim::faults::crash::crash;
+use crate::sim::faults::draw::any;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::world::{Front, Moment, Standing, World};
+use crate::sim::{faults, inspect, operator};
+use hayloft_common::crypt::{Generation, KeyState};
+use hayloft_gateway::domain::{DomainError, ListUploads, Listed, UploadEntry, UploadRef};
+use hayloft_gateway::reseal::{Progress, Wait};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use std::time::Duration;
+
+/// For each step after the faults: the layout comes to rest, the old keys are retired, and the blocks are encrypted.
+const DONE_WITHIN: Duration = Duration::from_mins(10);
+const POLL: Duration = Duration::from_secs(2);
+/// The longest pause before a second key change, and before each crash during the resealing.
+const LONGEST_PAUSE_MS: u64 = 20_000;
+
+async fn pause(random: &mut StdRng, most_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(random.random_range(0..=most_ms))).await;
+}
+
+/// The resealing outlasts the faults of most rounds, so this adds crashes of its own.
+pub(super) async fn change(site: Site) {
+    let world = &site.world;
+    let random = &mut world.rng("key change");
+    pause(random, world.knobs.seconds * 500).await;
+    let generation = publish(&site, random).await;
+    if random.random_bool(0.5) {
+        crash_at_retirement(world, random, generation);
+    }
+    if random.random_bool(0.3) {
+        pause(random, LONGEST_PAUSE_MS).await;
+        publish(&site, random).await;
+    }
+    for _ in 0..random.random_range(0..=3) {
+        pause(random, LONGEST_PAUSE_MS).await;
+        let with_nodes = random.random_bool(0.5);
+        if let Some(host) = any(random, &world.victims(with_nodes, true)) {
+            crash(world, random, host);
+        }
+    }
+}
+
+/// Starts a generation at one member, and returns once it cannot be lost any more. That member's roster may be outdated, as when two
+/// operators rotate at once.
+async fn publish(site: &Site, random: &mut StdRng) -> Generation {
+    let world = &site.world;
+    loop {
+        if let Some(host) = any(random, &world.hosts_that_are(Standing::Member))
+            && let Some(generation) = start_generation(world, host).await
+        {
+            // A node may be lost for good, but a gateway is not.
+            while !world.is_gone(host) {
+                if world.gateway_hosts().any(|gateway| has_saved(world, gateway, generation)) {
+                    site.tally("keys: published");
+                    return generation;
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        tokio::time::sleep(POLL / 4).await;
+    }
+}
+
+/// `None` unless the host has saved the new generation.
+async fn start_generation(world: &World, host: HostId) -> Option<Generation> {
+    let trust = world.membership(host)?.cluster().pool().trust().clone();
+    let roster = trust.roster().filter(|roster| roster.is_secret_retired())?;
+    let changed =
+        roster.with_new_key(&world.recovery_key(), roster.key_state().oldest, &*world.tester.entropy);
+    let learned =
+        changed.map_err(anyhow::Error::from).and_then(|changed| Ok(trust.learn(&changed.encode())?));
+    let state = match learned {
+        Ok(roster) => roster.key_state(),
+        Err(error) => {
+            world.fault(format!("{} rejects a new key: {error}", world.name(host)));
+            return None;
+        }
+    };
+    world.log.event(FAULT, format!("{} is given the keys {state:?}", world.name(host)));
+    let is_saved = world.run_on(host, |_| async move { trust.save().await.is_ok() }).await?;
+    is_saved.then_some(state.newest)
+}
+
+fn has_saved(world: &World, host: HostId, generation: Generation) -> bool {
+    let saved = world.roster_disk(host).load().ok().flatten();
+    saved.is_some_and(|saved| saved.roster.key_state().newest >= generation)
+}
+
+/// Crashes one host just before or after it saves the retirement.
+fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generation) {
+    let with_nodes = random.random_bool(0.3);
+    let Some(host) = any(random, &world.victims(with_nodes, true)) else { return };
+    let when = if random.random_bool(0.5) { Moment::BeforeWrite } else { Moment::AfterWrite };
+    let (this, once) = (world.clone(), Mutex::new(Some(StdRng::from_rng(random))));
+    world.roster_disk(host).observe(move |roster, moment| {
+        if moment != when || roster.key_state().oldest < generation {
+            return;
+        }
+        let random = once.lock().take();
+        if let Some(mut random) = random {
+            crash(&this, &mut random, host);
+        }
+    });
+}
+
+/// The key state of each member, or `None` if it is not running.
+fn states(world: &World) -> Vec<Option<KeyState>> {
+    let state_of = |host: HostId| world.membership(host).map(|running| running.cluster().key_state());
+    world.hosts_that_are(Standing::Member).into_iter().map(state_of).collect()
+}
+
+/// The only generation in use, once all members have retired the others.
+fn final_generation(world: &World) -> Option<Generation> {
+    let states = states(world);
+    let first = (*states.first()?)?;
+    let is_final = first.is_encrypted() && !first.is_changing();
+    (is_final && states.iter().all(|state| *state == Some(first))).then_some(first.newest)
+}
+
+/// Waits until the old keys are retired, when no replica may hold a row that needs them, and then until the blocks are encrypted.
+/// The checks of the converged cluster look for plain blocks.
+pub(super) async fn finish(site: &Site) -> anyhow::Result<()> {
+    let world = &site.world;
+    // No key is retired while the layout changes.
+    anyhow::ensure!(operator::finish(world, DONE_WITHIN).await, "the layout does not come to rest");
+    let generation = retirement(world).await?;
+    world.log.event(FAULT, format!("the keys before generation {generation} are retired"));
+    site.tally("keys: retired");
+    let left = inspect::rows_of_other_generations(world, generation)?;
+    anyhow::ensure!(left.is_empty(), "E5: the old keys are retired, but {}", left.join("; "));
+    faults::heal(world);
+    blocks_encrypted(site).await
+}
+
+async fn retirement(world: &World) -> anyhow::Result<Generation> {
+    let (end, mut before) = (world.log.now() + DONE_WITHIN, None::<Generation>);
+    loop {
+        let now = final_generation(world);
+        // Seen twice, because a host may crash while it saves the retirement.
+        if let Some(generation) = now.filter(|_| now == before) {
+            return Ok(generation);
+        }
+        anyhow::ensure!(world.log.now() < end, "keys {:?}, progress {:?}", states(world), progress(world));
+        before = now;
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn fronts(world: &World) -> impl Iterator<Item = Front> {
+    (0..world.knobs.gateways.len()).filter_map(|gateway| world.front(gateway))
+}
+
+fn progress(world: &World) -> Vec<Progress> {
+    fronts(world).map(|front| front.resealer.progress()).collect()
+}
+
+/// Open uploads with plain parts hold up a conversion, so this aborts them when it is asked to, as an operator would.
+async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
+    let world = &site.world;
+    let (end, mut has_aborted) = (world.log.now() + DONE_WITHIN, false);
+    loop {
+        let progress = progress(world);
+        if progress.iter().any(|progress| progress.stage.is_done()) {
+            break;
+        }
+        anyhow::ensure!(world.log.now() < end, "progress {progress:?}");
+        let mut waits = progress.iter().flat_map(|progress| &progress.waiting);
+        if waits.any(|wait| matches!(wait, Wait::Uploads { .. })) {
+            site.count("abort of open uploads", &site.call(0, |front| Box::pin(abort_uploads(front))).await);
+            has_aborted = true;
+            for front in fronts(world) {
+                front.resealer.check_now();
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    world.log.event(FAULT, "all blocks are encrypted");
+    if has_aborted { marked::persist(site, marked::store_uploads).await } else { Ok(()) }
+}
+
+async fn abort_uploads(front: Front) -> Result<(), DomainError> {
+    let objects = &front.gateway.objects;
+    for name in [BUCKET, marked::BUCKET] {
+        let bucket = front.gateway.control.resolve(name).await?;
+        let open = objects.list_uploads(&bucket, ListUploads { max: 1000, ..ListUploads::default() }).await?;
+        for listed in open.entries {
+            if let Listed::Entry(UploadEntry { key, upload, .. }) = listed {
+                objects.abort_upload(&UploadRef { bucket: bucket.clone(), key, upload }).await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! Checks E3: destroys all gateways, and makes new ones from the recovery key and the nodes' rosters, as `hayloft recover` does.
+//!
+//! The final reads of the run then go through the new gateways.
+
+use crate::sim::clients::Site;
+use crate::sim::log::FAULT;
+use crate::sim::net::HostId;
+use crate::sim::world::{Standing, World};
+use hayloft_proto::roster::{Grant, Roster, SigningKey, Statement};
+use hayloft_proto::roster_file::{Addresses, SavedRoster};
+use rand::RngExt as _;
+use std::time::Duration;
+
+/// For a new gateway to connect to all nodes, through bridges if necessary.
+const CONNECT: Duration = Duration::from_secs(30);
+
+pub(super) async fn replace_gateways(site: &Site) {
+    let world = &site.world;
+    world.log.event(FAULT, "all gateways are destroyed, and recovered with the recovery key");
+    for host in world.gateway_hosts() {
+        world.crash(host, true, 0);
+    }
+    for host in world.gateway_hosts() {
+        world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
+        match recovered_roster(world, host) {
+            Ok(roster) => {
+                world.roster_disk(host).install(&SavedRoster { roster, addresses: Addresses::new() })
+            }
+            Err(error) => return world.fault(format!("E3: no gateway can be recovered: {error:#}")),
+        }
+    }
+    for host in world.gateway_hosts() {
+        world.start(host);
+    }
+    tokio::time::sleep(CONNECT).await;
+    site.tally("recovery: gateways replaced");
+}
+
+fn recovered_roster(world: &World, host: HostId) -> anyhow::Result<Roster> {
+    let mut roster = Roster::new(world.authority());
+    for node in world.storage_hosts().filter(|node| world.standing(*node) == Standing::Member) {
+        if let Some(theirs) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
+            roster = roster.merged(&theirs.encode())?;
+        }
+    }
+    let key = world.recovery_key();
+    let grant = Grant { name: format!("recovered{host}"), ..world.grant(host) };
+    let roster = roster.signed(&Statement::Add(grant, world.machine_keys(host)), &key.root_key())?;
+    Ok(roster.with_key_shared(&key, &*world.tester.entropy)?)
+}

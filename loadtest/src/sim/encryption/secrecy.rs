@@ -1,0 +1,51 @@
+//! Checks E1: no marked data is in the network's traffic, on a node's disks or in its metadata engine.
+
+use super::marked::needles;
+use crate::sim::net::HostId;
+use crate::sim::scan::Scanner;
+use crate::sim::world::World;
+use hayloft_storage::disk::{Access, Disk as _};
+use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
+use std::collections::BTreeSet;
+
+fn scanner(world: &World) -> Scanner {
+    Scanner::new(&needles(world.knobs.domain.compression))
+}
+
+/// Every connection has a storage node at one end, so all traffic is scanned.
+pub(super) fn watch_network(world: &World) {
+    world.network.set_scanner(scanner(world));
+}
+
+pub(super) fn check(world: &World) {
+    for found in world.network.found() {
+        world.fault(format!("E1: {found} was sent to a storage node"));
+    }
+    for host in world.storage_hosts() {
+        let name = world.name(host);
+        match stored_on(world, host) {
+            Ok(found) => found.iter().for_each(|found| world.fault(format!("E1: {name} stores {found}"))),
+            Err(error) => world.fault(format!("the disks of {name} cannot be scanned: {error:#}")),
+        }
+    }
+}
+
+/// The marked data that a running node stores. Whatever a stopped node stores has crossed the network.
+pub(super) fn stored_on(world: &World, host: HostId) -> anyhow::Result<BTreeSet<&'static str>> {
+    let Some(node) = world.node(host) else { return Ok(BTreeSet::new()) };
+    let (mut scanner, view) = (scanner(world), node.rows.engine.snapshot());
+    for space in Space::ALL {
+        view.scan(space, &KeyRange::all(), Direction::Forward, &mut |key, value| {
+            scanner.scan(key);
+            scanner.scan(value);
+            Step::Next
+        })?;
+    }
+    for disk in (0..world.knobs.disks).map(|disk| world.disk(host, disk)) {
+        for path in disk.files() {
+            let file = disk.open(&path, Access::Read)?;
+            scanner.scan(&file.read_range(0, file.len()? as usize)?);
+        }
+    }
+    Ok(scanner.found)
+}

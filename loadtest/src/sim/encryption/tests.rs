@@ -1,0 +1,97 @@
+//! Staged tests on a cluster without faults: the control for the scan of E1, and each kind of forgery.
+
+use super::{Phase, dishonest, marked, secrecy, set_up};
+use crate::sim::clients::Site;
+use crate::sim::knobs::Knobs;
+use crate::sim::options::{Dishonesty, Encryption, Members};
+use crate::sim::quiet::on_a_changed_cluster;
+use hayloft_common::k2v::KeyRange;
+use hayloft_proto::k2v::RangeQuery;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The dishonest node is in the gateway's zone, so every read asks it.
+fn on_a_cluster<F: Future<Output = ()>>(
+    mode: Encryption,
+    dishonesty: Dishonesty,
+    test: impl FnOnce(Site) -> F,
+) {
+    let change = |knobs: &mut Knobs| {
+        (knobs.members.kind, knobs.victims, knobs.domain.compression) = (Members::Roster, None, Some(1));
+        (knobs.encryption.mode, knobs.encryption.dishonesty, knobs.encryption.forger) = (mode, dishonesty, 0);
+        knobs.workers.anti_entropy_interval = Duration::from_secs(20);
+    };
+    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+}
+
+fn count(site: &Site, what: &str) -> u64 {
+    site.counts.lock().get(what).copied().unwrap_or_default()
+}
+
+#[test]
+fn the_scan_finds_all_marked_data_without_encryption_and_none_with_it() {
+    let all: BTreeSet<&str> = marked::needles(Some(1)).into_iter().map(|(name, _)| name).collect();
+    assert!(all.contains("a compressed block"));
+    for (mode, expected) in [(Encryption::Off, all), (Encryption::On, BTreeSet::new())] {
+        on_a_cluster(mode, Dishonesty::Off, |site| async move {
+            secrecy::watch_network(&site.world);
+            marked::store(&site).await.unwrap();
+            marked::check(&site, 0, Phase::Rest).await;
+            assert_eq!(site.world.network.found(), expected, "sent");
+            assert_eq!(secrecy::stored_on(&site.world, 0).unwrap(), expected, "stored");
+        });
+    }
+}
+
+async fn read_item_range(site: &Site) {
+    let range = site.call(0, |front| {
+        Box::pin(async move {
+            let bucket = front.gateway.control.resolve(marked::BUCKET).await?;
+            let query = RangeQuery {
+                partition_key: "p".into(),
+                range: KeyRange::all(),
+                limit: None,
+                conflicts_only: false,
+                tombstones: false,
+            };
+            Ok(front.k2v.range(bucket.id(), &query, false).await.unwrap().items.len())
+        })
+    });
+    assert_eq!(range.await.unwrap(), 1);
+}
+
+#[test]
+fn every_kind_of_forged_reply_is_rejected_and_all_requests_succeed() {
+    on_a_cluster(Encryption::On, Dishonesty::Replies, |site| async move {
+        let world = &site.world;
+        set_up(&site).await.unwrap();
+        dishonest::start(&site);
+        // Seven techniques, six messages, and the invented rows.
+        let (kinds, mut rounds) = (7 + 6 + 1, 0);
+        while world.forger.counts().len() < kinds {
+            rounds += 1;
+            assert!(rounds <= 50, "{:?}", world.forger.counts());
+            marked::rewrite(&site, 0).await;
+            marked::check(&site, 0, Phase::Rest).await;
+            dishonest::check_inventions(&site, 0, Phase::Rest).await;
+            read_item_range(&site).await;
+        }
+        assert_eq!(count(&site, "marked put: ok"), rounds);
+        let named: Vec<_> = world.rejections().into_iter().map(|(node, _)| node).collect();
+        assert_eq!(named, [world.id(0)]);
+    });
+}
+
+#[test]
+fn forged_rows_that_honest_nodes_have_copied_take_no_effect() {
+    on_a_cluster(Encryption::On, Dishonesty::Tables, |site| async move {
+        set_up(&site).await.unwrap();
+        dishonest::store_inventions(site.clone()).await;
+        assert_eq!(count(&site, "forgery: stored"), site.world.forger.inventions().len() as u64);
+        tokio::time::sleep(Duration::from_mins(2)).await;
+        dishonest::check_inventions(&site, 0, Phase::Rest).await;
+        marked::check(&site, 0, Phase::Rest).await;
+        assert!(count(&site, "forgery: reported as damaged") > 0);
+        assert!(site.world.rejections().len() > 1, "the rows have not spread");
+    });
+}

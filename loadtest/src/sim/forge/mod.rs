@@ -1,0 +1,245 @@
+//! A dishonest storage node: a wrapper around a node's handler that forges the rows in its replies to gateways.
+//!
+//! It has none of the cluster's keys. It never withholds a row, sends an older state or changes only a field that is not authenticated,
+//! because encryption does not protect against those. A gateway must therefore reject every row that it has changed.
+
+mod rows;
+
+pub(super) use rows::plain_object;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hayloft_common::codec;
+use hayloft_common::schema::{Row, TableId};
+use hayloft_proto::body::Body;
+use hayloft_proto::bridge::Bridge;
+use hayloft_proto::error::RpcError;
+use hayloft_proto::hello::Role;
+use hayloft_proto::join::Registrar;
+use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
+use hayloft_proto::message::k2v::{
+    K2vEntryRow, ReadK2vItems, ReadK2vItemsReply, ReadK2vRange, ReadK2vRangeReply,
+};
+use hayloft_proto::message::table::{
+    ListEntry, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
+};
+use hayloft_proto::message::{self, Message, MessageError};
+use hayloft_proto::server::{Connection, Handler, Incoming};
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rows::{Asked, TECHNIQUES};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// The share of the replies that are forged. The others keep the node in use as a replica.
+const FORGED_SHARE: f64 = 0.7;
+/// Genuine rows that are kept of each table, to be moved elsewhere.
+const DONORS: usize = 32;
+
+/// A row that no gateway wrote.
+#[derive(Clone)]
+pub(super) struct Invention {
+    pub(super) place: ReadRow,
+    pub(super) row: RowBytes,
+}
+
+impl Invention {
+    pub(super) fn of<R: Row>(row: &R) -> Self {
+        Self {
+            place: ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() },
+            row: RowBytes { table: R::TABLE, bytes: codec::encode(row) },
+        }
+    }
+}
+
+/// What the dishonest node does and remembers, across its restarts. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Forger(Arc<Mutex<State>>);
+
+struct State {
+    random: StdRng,
+    is_active: bool,
+    inventions: Vec<Invention>,
+    donors: BTreeMap<TableId, VecDeque<Vec<u8>>>,
+    /// Forgeries by message and by technique.
+    counts: BTreeMap<String, u64>,
+}
+
+impl Forger {
+    /// It is honest until [`Forger::set_active`].
+    pub(super) fn new(random: StdRng) -> Self {
+        let (donors, counts) = (BTreeMap::new(), BTreeMap::new());
+        Self(Arc::new(Mutex::new(State { random, is_active: false, inventions: Vec::new(), donors, counts })))
+    }
+
+    pub(super) fn set_active(&self, is_active: bool) {
+        self.0.lock().is_active = is_active;
+    }
+
+    /// From now on, these rows are in every reply that can hold them.
+    pub(super) fn set_inventions(&self, inventions: Vec<Invention>) {
+        self.0.lock().inventions = inventions;
+    }
+
+    pub(super) fn inventions(&self) -> Vec<Invention> {
+        self.0.lock().inventions.clone()
+    }
+
+    pub(super) fn counts(&self) -> BTreeMap<String, u64> {
+        self.0.lock().counts.clone()
+    }
+
+    pub(super) fn wrap(self, honest: Arc<dyn Handler>) -> Arc<dyn Handler> {
+        Arc::new(Dishonest { honest, forger: self })
+    }
+}
+
+fn request<M: Message>(head: &[u8]) -> Result<M, MessageError> {
+    Ok(message::decode_request::<M>(head)?.message)
+}
+
+/// The rows of a reply.
+type Rows<'a> = Vec<&'a mut Vec<u8>>;
+
+impl State {
+    fn count(&mut self, what: String) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    /// The reply to a read of an invented row, which the node gives even for a partition that it does not hold.
+    fn invented_reply(&mut self, method: u16, head: &[u8]) -> Option<Bytes> {
+        if !self.is_active || method != ReadRow::METHOD {
+            return None;
+        }
+        let read = request::<ReadRow>(head).ok()?;
+        let row = self.inventions.iter().find(|invention| invention.place == read)?.row.bytes.clone();
+        self.count("forgery: invented row".into());
+        Some(message::encode(&ReadRowReply { row: Some(row.into()) }))
+    }
+
+    fn invented_in(&self, table: TableId, partition_key: &[u8]) -> Vec<Vec<u8>> {
+        let is_there = |it: &&Invention| it.place.table == table && it.place.partition_key == partition_key;
+        self.inventions.iter().filter(is_there).map(|invention| invention.row.bytes.clone()).collect()
+    }
+
+    /// Remembers one of the rows of a reply to `M`, and usually forges it.
+    fn forge<M: Message>(&mut self, table: TableId, asked: Asked, mut rows: Rows<'_>) {
+        if rows.is_empty() {
+            return;
+        }
+        let row = rows.swap_remove(self.random.random_range(0..rows.len()));
+        let donors = self.donors.entry(table).or_default();
+        if !donors.contains(&*row) {
+            donors.push_front(row.clone());
+            donors.truncate(DONORS);
+        }
+        if !self.random.random_bool(FORGED_SHARE) {
+            return;
+        }
+        let technique = TECHNIQUES[self.random.random_range(0..TECHNIQUES.len())];
+        let attempt = rows::Attempt { technique, asked, choice: self.random.random_range(0..1 << 16) };
+        if let Some(forged) = attempt.forge(table, row, donors.make_contiguous()) {
+            *row = forged;
+            self.count(format!("forgery: in {}", M::NAME));
+            self.count(format!("forgery: {technique:?}"));
+        }
+    }
+
+    /// What the node sends instead of an honest reply.
+    fn alter(&mut self, method: u16, head: &[u8], honest: Bytes) -> Result<Bytes, MessageError> {
+        Ok(match method {
+            _ if !self.is_active => honest,
+            ReadRow::METHOD => {
+                let mut reply: ReadRowReply = message::decode(ReadRow::NAME, &honest)?;
+                let rows = reply.row.iter_mut().map(|row| &mut **row).collect();
+                self.forge::<ReadRow>(request::<ReadRow>(head)?.table, Asked::Row, rows);
+                message::encode(&reply)
+            }
+            PrepareRow::METHOD => {
+                let mut reply: PrepareRowReply = message::decode(PrepareRow::NAME, &honest)?;
+                let companions = reply.companion_rows.iter_mut().map(|row| &mut row.bytes).collect();
+                self.forge::<PrepareRow>(TableId::Object, Asked::Range, companions);
+                let rows = reply.row.iter_mut().map(|row| &mut **row).collect();
+                self.forge::<PrepareRow>(request::<PrepareRow>(head)?.row.table, Asked::Row, rows);
+                message::encode(&reply)
+            }
+            ReadRange::METHOD => {
+                let read = request::<ReadRange>(head)?;
+                let mut reply: ReadRangeReply = message::decode(ReadRange::NAME, &honest)?;
+                let rows = reply.rows.iter_mut().map(|row| &mut **row).collect();
+                self.forge::<ReadRange>(read.table, Asked::Range, rows);
+                for row in self.invented_in(read.table, &read.partition_key) {
+                    reply.rows.push(row.into());
+                }
+                message::encode(&reply)
+            }
+            ListKeys::METHOD => {
+                let list = request::<ListKeys>(head)?;
+                let mut reply: ListKeysReply = message::decode(ListKeys::NAME, &honest)?;
+                let rows = reply.entries.iter_mut().map(|entry| match entry {
+                    ListEntry::Row(row) | ListEntry::Prefix { witness: row, .. } => row,
+                });
+                self.forge::<ListKeys>(list.table, Asked::Range, rows.collect());
+                let invented = self.invented_in(list.table, &list.partition_key);
+                reply.entries.extend(invented.into_iter().map(ListEntry::Row));
+                message::encode(&reply)
+            }
+            ReadK2vItems::METHOD => {
+                let mut reply: ReadK2vItemsReply = message::decode(ReadK2vItems::NAME, &honest)?;
+                let rows = reply.rows.iter_mut().flatten().map(|row| &mut **row).collect();
+                self.forge::<ReadK2vItems>(TableId::K2vItem, Asked::Row, rows);
+                message::encode(&reply)
+            }
+            ReadK2vRange::METHOD => {
+                let mut reply: ReadK2vRangeReply = message::decode(ReadK2vRange::NAME, &honest)?;
+                let rows = reply.entries.iter_mut().filter_map(|entry| match &mut entry.row {
+                    K2vEntryRow::Row(row) => Some(row),
+                    K2vEntryRow::Hash(_) => None,
+                });
+                // Each entry names its sort key, so its row is checked like that of a point read.
+                self.forge::<ReadK2vRange>(TableId::K2vItem, Asked::Row, rows.collect());
+                message::encode(&reply)
+            }
+            _ => honest,
+        })
+    }
+}
+
+struct Dishonest {
+    honest: Arc<dyn Handler>,
+    forger: Forger,
+}
+
+#[async_trait]
+impl Handler for Dishonest {
+    async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
+        if call.peer_role != Role::Gateway {
+            return self.honest.handle(call).await;
+        }
+        let (method, head) = (call.method, call.head.clone());
+        let invented = self.forger.0.lock().invented_reply(method, &head);
+        if let Some(reply) = invented {
+            return Ok((reply, Body::empty()));
+        }
+        let (reply, body) = self.honest.handle(call).await?;
+        let reply = self.forger.0.lock().alter(method, &head, reply)?;
+        Ok((reply, body))
+    }
+
+    fn connected(&self, connection: &Connection<'_>) {
+        self.honest.connected(connection);
+    }
+
+    fn disconnected(&self, number: u64) {
+        self.honest.disconnected(number);
+    }
+
+    fn bridge(&self) -> Option<&Bridge> {
+        self.honest.bridge()
+    }
+
+    fn registrar(&self) -> Option<&dyn Registrar> {
+        self.honest.registrar()
+    }
+}

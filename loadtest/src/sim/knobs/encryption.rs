@@ -1,0 +1,77 @@
+//! What a seed decides about encryption: whether the keys change, and whether a node is dishonest.
+
+use super::{EncryptionKnobs, Knobs, ZONES, pick, rng};
+use crate::sim::options::{Dishonesty, Encryption, Members, Options};
+use rand::RngExt as _;
+
+impl Knobs {
+    /// It follows the membership that was drawn, so that it changes no other knob of a seed.
+    pub(super) fn draw_encryption(&mut self, options: &Options) {
+        use Encryption::{Conversion, Off, On, Rotation};
+        let random = &mut rng(options.seed, "encryption");
+        let drawn = match pick(random, &[Off, On, On, Conversion, Rotation]) {
+            drawn if drawn.works_with(self.members.kind) => drawn,
+            _ if self.members.kind == Members::Conversion => Conversion,
+            _ => Off,
+        };
+        let mode = options.encryption().unwrap_or(drawn);
+        let drawn =
+            pick(random, &[Dishonesty::Off, Dishonesty::Off, Dishonesty::Replies, Dishonesty::Tables]);
+        let dishonesty =
+            options.dishonesty().unwrap_or(if drawn.works_with(mode) { drawn } else { Dishonesty::Off });
+        // The first nodes have a role, and the number of their zone. A dishonest node counts as failed, so it must not be among those
+        // that faults spare. Otherwise it is the one that the first gateway asks first.
+        let nearest = self.gateways[0].zone;
+        let forger =
+            [nearest].into_iter().chain(0..ZONES).find(|host| self.may_fail(*host)).unwrap_or(nearest);
+        let ends_with_recovery = mode != Off && (options.recovery || random.random_bool(0.3));
+        self.encryption = EncryptionKnobs { mode, dishonesty, forger, ends_with_recovery };
+    }
+
+    /// Fails if the command line has asked for settings that exclude each other.
+    pub(in crate::sim) fn check_encryption(&self) -> anyhow::Result<()> {
+        let (EncryptionKnobs { mode, dishonesty, .. }, members) = (self.encryption, self.members.kind);
+        anyhow::ensure!(
+            mode.works_with(members),
+            "--encryption {} does not work with --members {}: keys need a roster without the secret",
+            mode.name(),
+            members.name()
+        );
+        anyhow::ensure!(
+            dishonesty.works_with(mode),
+            "--dishonest {} does not work with --encryption {}: use --encryption on",
+            dishonesty.name(),
+            mode.name()
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_mode_is_drawn_and_changes_no_other_knob() {
+        let mut drawn = std::collections::BTreeSet::new();
+        for seed in 0..200 {
+            let mut knobs = Knobs::draw(&Options { seed, ..Options::default() });
+            knobs.check_encryption().unwrap();
+            drawn.insert((knobs.encryption.mode.name(), knobs.encryption.dishonesty.name()));
+            let off = Knobs::draw(&Options { seed, encryption: Some(Encryption::Off), ..Options::default() });
+            knobs.encryption = off.encryption;
+            assert_eq!(format!("{knobs:?}"), format!("{off:?}"));
+        }
+        assert_eq!(drawn.len(), 7, "{drawn:?}");
+    }
+
+    #[test]
+    fn encryption_gets_a_roster_unless_the_secret_is_asked_for() {
+        for seed in 0..20 {
+            let options = Options { seed, encryption: Some(Encryption::On), ..Options::default() };
+            Knobs::draw(&options).check_encryption().unwrap();
+            let with_secret = Knobs::draw(&Options { members: Some(Members::Secret), ..options });
+            assert!(with_secret.check_encryption().is_err());
+        }
+    }
+}
