@@ -3,8 +3,7 @@
 //! The workloads and the marked data check that the rows which it alters are never used. A forged row in a node's tables makes that row
 //! unreadable, so the inventions concern only a bucket and an access key that nothing else uses.
 
-use super::Phase;
-use super::marked::{self, ensure_bucket, ensure_key, persist};
+use super::marked::{self, Phase, ensure_bucket, ensure_key, persist};
 use crate::sim::clients::{Failure, Site};
 use crate::sim::forge::{Invention, plain_object};
 use crate::sim::log::FAULT;

@@ -3,7 +3,6 @@
 //! It is never deleted and always rewritten with the same content, so every read can be checked exactly. It also gives a key change
 //! rows of the tables that the workloads do not use.
 
-use super::Phase;
 use crate::sim::clients::{Failure, Site};
 use crate::sim::k2v::as_domain;
 use crate::sim::knobs::rng;
@@ -46,6 +45,15 @@ const ORIGIN_MARK: &str = "marked-secret-of-an-origin";
 const ONE_BLOCK: usize = 3500;
 /// For a step of the set-up, which may begin before all members are connected.
 const SET_UP_TRIES: u32 = 20;
+
+/// Which failures a check tolerates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// A request may fail, but its answer must not be wrong.
+    Faults,
+    /// Every request must succeed.
+    Rest,
+}
 
 /// The content of a marked object.
 #[derive(Clone, Copy)]

@@ -14,19 +14,11 @@ mod tests;
 use super::clients::Site;
 use super::options::Encryption;
 use hayloft_common::crypt::ledger;
+use marked::Phase;
 use std::time::Duration;
 
 /// How often in a round the marked data is rewritten and read, and the invented rows are looked for.
 const AUDITS: u32 = 3;
-
-/// Which failures a check tolerates.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// A request may fail, but its answer must not be wrong.
-    Faults,
-    /// Every request must succeed.
-    Rest,
-}
 
 fn is_off(site: &Site) -> bool {
     site.world.knobs.encryption.mode == Encryption::Off

@@ -1,6 +1,7 @@
 //! Staged tests on a cluster without faults: the control for the scan of E1, and each kind of forgery.
 
-use super::{Phase, dishonest, marked, secrecy, set_up};
+use super::marked::{self, Phase};
+use super::{dishonest, secrecy, set_up};
 use crate::sim::clients::Site;
 use crate::sim::knobs::Knobs;
 use crate::sim::options::{Dishonesty, Encryption, Members};
