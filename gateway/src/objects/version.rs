@@ -5,7 +5,7 @@
 //! has just deleted.
 
 use super::Objects;
-use super::get::{OpenObject, head_of};
+use super::get::OpenObject;
 use super::row::{check_key, object_row, read_object};
 use super::types::{ObjectHead, VersionName};
 use crate::control::types::Bucket;
@@ -67,6 +67,10 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan f
             Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
             None => Ok(None),
         };
+        if let (Err(error), true) = (&stored, write.was_tried()) {
+            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            return Err(DomainError::outcome_unknown(error));
+        }
         let rows = stored.and_then(|stored| {
             write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
             changed(bucket, key, name, (write, stored), &self.change)
@@ -160,7 +164,7 @@ impl Objects {
         let Some(name) = name else { return self.head(bucket, key, part).await };
         let row = self.version_row(bucket, key, name).await?;
         check_object(&row, name)?;
-        head_of(Some(row), key, part)
+        self.head_of(Some(row), key, part)
     }
 
     /// As [`Objects::open`], for a version.
