@@ -86,3 +86,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
           description: "The process or its machine is down."
+      - alert: HayloftRowsRejected
+        expr: "sum by (id) (increase(hayloft_rejected_rows_total[1h])) > 0"
+        for: 0m
+        labels: {severity: critical}
+        annotations:
+          summary: "Storage node {{ $labels.id }} has sent rows that failed authentication"
+          description: "They are damaged, forged, or restored from an old snapshot. Run `hayloft encryption` on each gateway."
+      - alert: HayloftEncryptionUnfinished
+        expr: "min(hayloft_encryption_oldest_generation) < max(hayloft_encryption_generation)"
+        for: 3d
+        labels: {severity: warning}
+        annotations:
+          summary: "The conversion to encryption or a key rotation has been running for three days"
+          description: "Plaintext or old keys are still accepted. `hayloft encryption` shows the progress."

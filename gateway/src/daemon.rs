@@ -426,7 +426,12 @@ fn admin(config: &GatewayConfig, core: &Core, ports: &Ports, tls: Option<Arc<Tls
         announcer: ports.announcer.clone(),
         region: config.s3_api.s3_region.clone(),
         access: ArcSwap::from_pointee((&config.admin).into()),
-        monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone()),
+        monitor: Monitor::new(
+            core.membership.clone(),
+            core.gateway.clone(),
+            tls.clone(),
+            Some(core.resealer.clone()),
+        ),
         tls,
         domains: Domains { s3: config.s3_api.root_domain.clone(), web: config.s3_web.root_domain.clone() },
     }

@@ -5,6 +5,7 @@
 //! The comments on these types are published in the OpenAPI document (see [`openapi`]).
 
 mod access;
+mod encryption;
 mod event;
 mod health;
 mod layout;
@@ -18,6 +19,7 @@ mod statistics;
 mod token;
 
 pub use access::*;
+pub use encryption::*;
 pub use event::*;
 use hayloft_common::id::{BucketId, NodeId};
 pub use health::*;
@@ -70,6 +72,7 @@ endpoints! {
     ImportRoster POST,
     CreateInvitation POST,
     RemoveMachine POST,
+    GetEncryption GET,
     GetClusterLayout GET,
     GetClusterLayoutHistory GET,
     UpdateClusterLayout POST,

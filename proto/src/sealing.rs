@@ -21,6 +21,13 @@ pub struct Rejections {
     pub last: RejectedRow,
     /// By `Env::now`.
     pub last_at: Duration,
+    /// When the rejections began, or began again after a pause of [`Rejections::RECENT`].
+    pub first_at: Duration,
+}
+
+impl Rejections {
+    /// How long a rejection counts as a present problem.
+    pub const RECENT: Duration = Duration::from_hours(1);
 }
 
 #[derive(Default)]
@@ -53,7 +60,9 @@ impl Sealer {
     pub(crate) fn reject(&self, node: NodeId, row: &RejectedRow, now: Duration) {
         let mut all = self.rejections.lock();
         let count = all.get(&node).map_or(0, |rejections| rejections.count) + 1;
-        all.insert(node, Rejections { count, last: row.clone(), last_at: now });
+        let recent = all.get(&node).filter(|known| now.saturating_sub(known.last_at) < Rejections::RECENT);
+        let first_at = recent.map_or(now, |known| known.first_at);
+        all.insert(node, Rejections { count, last: row.clone(), last_at: now, first_at });
         // A node can send any number of them.
         if count.is_power_of_two() {
             tracing::warn!(node = %node.short(), count, error = %row, "a storage node sent a row that failed authentication");

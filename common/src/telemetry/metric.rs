@@ -452,6 +452,9 @@ pub struct ClusterMetrics {
     pub stored_bytes: IntGaugeVec,
     pub refilling_nodes: IntGauge,
     pub failed_links: IntGauge,
+    pub key_generation: IntGauge,
+    pub oldest_key_generation: IntGauge,
+    rejected_rows: IntCounterVec,
     replication_factor: [IntGauge; 2],
 }
 
@@ -497,8 +500,19 @@ impl ClusterMetrics {
             refilling_nodes: m
                 .int_gauge("hayloft_cluster_refilling_nodes", "Storage nodes being refilled")?,
             failed_links: m.int_gauge("hayloft_cluster_failed_links", "Connections that cannot be opened")?,
+            key_generation: m.int_gauge("hayloft_encryption_generation", "The key generation of new data; 0 without encryption")?,
+            oldest_key_generation: m.int_gauge(
+                "hayloft_encryption_oldest_generation",
+                "The oldest key generation that is accepted; below the newest during a conversion or rotation",
+            )?,
+            rejected_rows: m.int_counters("hayloft_rejected_rows_total", "Rows from a storage node that failed authentication", &["id"])?,
             replication_factor: [factor("hayloft_replication_factor")?, factor("garage_replication_factor")?],
         })
+    }
+
+    /// The counter of one node's rejected rows.
+    pub fn rejected_rows(&self, node: &str) -> Counted {
+        Counted(self.rejected_rows.with_label_values(&[node]))
     }
 
     /// Sets the replication factor.

@@ -295,7 +295,8 @@ impl Admin {
             }
             E::RemoveMachine => {
                 let force = when(&body["force"], ", with force");
-                format!("removed {}{force}", self.removal_label(&text(&body["name"])))
+                let signed = details(self.roster_news(body["roster"].as_str().unwrap_or_default()));
+                format!("removed {}{force}{signed}", self.removal_label(&text(&body["name"])))
             }
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),

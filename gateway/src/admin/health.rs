@@ -4,6 +4,7 @@
 //! [`Monitor`] gathers [`Facts`] from the storage nodes; [`assess`] is a pure function of them.
 
 mod capacity;
+mod encryption;
 mod facts;
 mod gauges;
 mod links;
@@ -20,12 +21,13 @@ mod routes;
 mod tests;
 mod warnings;
 
-pub use facts::{Facts, NodeFacts};
+pub use facts::{EncryptionFacts, Facts, NodeFacts};
 pub use gauges::set_gauges;
 pub use model::assess;
 pub use monitor::Monitor;
 pub(super) use {
     capacity::usable_metadata,
+    encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::is_plain_name,
     links::zone_links,
     next_steps::next_steps,

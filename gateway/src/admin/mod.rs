@@ -11,6 +11,7 @@ mod changes;
 mod check;
 mod cluster;
 mod delegation;
+mod encryption;
 mod events;
 pub mod health;
 mod history;
@@ -327,6 +328,7 @@ impl Admin {
             Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
             Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
             Endpoint::RemoveMachine => json(&self.remove_machine(call.json()?).await?),
+            Endpoint::GetEncryption => json(&self.encryption_info(call).await),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
@@ -411,7 +413,7 @@ impl Admin {
         Ok(response(StatusCode::OK, CONTENT_TYPE, text.into()))
     }
 
-    /// 200 while every partition has a quorum, else 503.
+    /// 200 while this gateway can serve every partition, else 503.
     fn health(&self) -> Response<ResponseBody> {
         use hayloft_proto::admin::HealthStatus::{Degraded, Healthy, Unavailable};
         let health = self.monitor.health();
@@ -424,6 +426,10 @@ impl Admin {
             Unavailable if health.partitions == 0 => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable: no layout has been applied yet\n")
             }
+            Unavailable if health.encryption.as_ref().is_some_and(|encryption| !encryption.has_keys) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "unavailable: this gateway has not received the cluster's keys\n",
+            ),
             Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable: some partitions have no quorum\n"),
         };
         // This route needs no token, so it names no nodes or disks.

@@ -54,6 +54,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "stored",
             "nodes",
             "failedLinks",
+            "encryption",
         ],
         E::GetClusterStatus | E::GetNodeInfo => &[
             "resyncSecsLeft",

@@ -213,7 +213,7 @@ pub(crate) fn admin(core: &Core) -> Admin {
         access: ArcSwap::from_pointee(Access { admin_token: Some(Secret::new(TOKEN)), ..Access::default() }),
         tls: None,
         domains: Domains::default(),
-        monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), None),
+        monitor: Monitor::new(core.membership.clone(), core.gateway.clone(), None, None),
         announcer: Announcer::new(core.env.clone(), core.membership.clone(), None, String::new()),
     }
 }

@@ -77,7 +77,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let (world, gateway) = (&site.world, trial.gateway);
     let front = world.front(gateway)?;
     let has_nat = !world.knobs.nat.closed.is_empty();
-    let monitor = Monitor::new(front.membership, front.gateway, None);
+    let monitor = Monitor::new(front.membership, front.gateway, None, None);
     if let Some(host) = trial.loses_metadata {
         world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
         world.crash(host, true, 0);

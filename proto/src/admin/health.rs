@@ -1,5 +1,6 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
+use super::EncryptionStatus;
 use hayloft_common::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ pub enum HealthStatus {
     Healthy,
     /// Every partition has a quorum.
     Degraded,
-    /// Some partition has no quorum, or there is no layout yet.
+    /// Some partition has no quorum, there is no layout yet, or the gateway that answers lacks the cluster's keys.
     Unavailable,
 }
 
@@ -61,6 +62,9 @@ pub struct ClusterHealth {
     /// *Extension*: the connections that cannot be opened.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_links: Vec<FailedLink>,
+    /// *Extension*; absent before release 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<EncryptionStatus>,
 }
 
 /// How many copies there are, and how many failures they cover.
@@ -124,9 +128,13 @@ pub enum NodeState {
 
 /// A storage node in [`ClusterHealth`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct NodeHealth {
     pub id: NodeId,
     pub state: NodeState,
+    /// Its rows that the gateway that answers has rejected since it started.
+    #[serde(default)]
+    pub rejected_rows: u64,
 }
 
 /// A connection that cannot be opened.

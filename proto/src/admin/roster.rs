@@ -3,6 +3,7 @@
 //! The recovery key never reaches a gateway. A change that needs it is checked with `dryRun`, signed by the caller, and sent as
 //! an encoded roster.
 
+use super::EncryptionState;
 use hayloft_common::id::{ClusterId, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -144,6 +145,9 @@ pub struct CreatedInvitation {
     pub replaces: Vec<NodeId>,
     /// It grants a gateway, or cancels an invitation that does.
     pub needs_recovery_key: bool,
+    /// It decides what the host of a storage node can read.
+    #[serde(default)]
+    pub encryption: EncryptionState,
     /// Such as that the registrar has only a private address.
     pub warnings: Vec<String>,
 }
@@ -167,7 +171,8 @@ pub struct RemoveMachine {
     /// Describe the removal and its risks, without changing anything.
     #[serde(default)]
     pub dry_run: bool,
-    /// If `needsRecoveryKey`: a roster in standard base 64 in which the recovery key has revoked `keys`.
+    /// If `needsRecoveryKey`: a roster in standard base 64 in which the recovery key has revoked `keys`. In an encrypted cluster, it
+    /// should also rotate the keys if one of them is a gateway's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<String>,
 }
@@ -185,6 +190,12 @@ pub struct RemovedMachine {
     pub needs_recovery_key: bool,
     /// What cutting the machine off now would break, each with what to do instead.
     pub risks: Vec<String>,
+    /// The state before the removal.
+    #[serde(default)]
+    pub encryption: EncryptionState,
+    /// The key generation that the removal started, if it rotated the keys.
+    #[serde(default)]
+    pub new_generation: Option<u16>,
     /// Empty in a dry run.
     pub delivery: RosterDelivery,
     /// What finishes the removal, in order.

@@ -62,7 +62,7 @@ impl Membership {
     }
 
     /// Gossips with the node that was found at a configured address. True if it answered, or is this node.
-    async fn meet(&self, id: NodeId, address: &str) -> bool {
+    pub async fn meet(&self, id: NodeId, address: &str) -> bool {
         if self.cluster.pool().local_id() == id {
             return true;
         }

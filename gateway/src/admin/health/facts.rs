@@ -1,13 +1,17 @@
 //! What a gateway knows about the cluster at one moment, and what follows from it for each node.
 
 use crate::http::tls::Renewal;
+use crate::reseal::Progress;
 use hayloft_common::capability::UpgradeRequired;
+use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges};
 use hayloft_proto::admin::{FailedLink, NodeState, StoredData};
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
+use hayloft_proto::sealing::Rejections;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A node with this many blocks to fetch is not a complete copy. A few are normal: writes do not wait for the slowest node.
 const BLOCK_BACKLOG: u64 = 1000;
@@ -28,6 +32,22 @@ pub struct Facts {
     pub stored: Option<StoredData>,
     /// The capabilities that wait for an upgrade.
     pub unavailable: Vec<UpgradeRequired>,
+    pub encryption: EncryptionFacts,
+}
+
+/// What a gateway knows about the cluster's keys. The default is a cluster without encryption.
+#[derive(Clone, Debug, Default)]
+pub struct EncryptionFacts {
+    pub keys: KeyState,
+    /// This gateway has no share of the newest generation.
+    pub lacks_keys: bool,
+    /// Names of machines.
+    pub gateways_without_key: Vec<String>,
+    pub removed_gateways_with_key: Vec<String>,
+    pub progress: Progress,
+    pub rejections: BTreeMap<NodeId, Rejections>,
+    /// By the clock of `rejections`.
+    pub now: Duration,
 }
 
 /// What a gateway knows about one storage node.

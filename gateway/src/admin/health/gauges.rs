@@ -21,6 +21,13 @@ pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     let refilling = health.nodes.iter().filter(|node| node.state == NodeState::Refilling);
     gauges.refilling_nodes.set(gauge(refilling.count()));
     gauges.failed_links.set(gauge(health.failed_links.len()));
+    for node in &health.nodes {
+        gauges.rejected_rows(&node.id.to_string()).set(node.rejected_rows);
+    }
+    if let Some(encryption) = &health.encryption {
+        gauges.key_generation.set(encryption.generation.into());
+        gauges.oldest_key_generation.set(encryption.oldest_generation.into());
+    }
     if let Some(redundancy) = health.redundancy {
         gauges.copies.set(gauge(redundancy.copies));
         gauges.zone_failures_tolerated.set(gauge(redundancy.zone_failures_tolerated));

@@ -6,6 +6,7 @@
 //! balancer, but it is no copy.
 
 use super::capacity::capacity;
+use super::encryption::{self, encryption_status};
 use super::facts::{Facts, is_writable};
 use super::problems::problems;
 use super::routes::zone_holds_sole_bridge;
@@ -39,14 +40,18 @@ struct Tally {
 pub fn assess(facts: &Facts) -> ClusterHealth {
     let states: BTreeMap<NodeId, NodeState> = facts.nodes.keys().map(|id| (*id, facts.state(*id))).collect();
     let tally = tally(facts, &states);
-    let problems = problems(facts, &states);
-    let status = if tally.partitions == 0 || tally.with_quorum < tally.partitions {
-        HealthStatus::Unavailable
-    } else if tally.with_every_copy < tally.partitions || !problems.is_empty() {
-        HealthStatus::Degraded
-    } else {
-        HealthStatus::Healthy
-    };
+    let mut problems =
+        [encryption::problems(facts), problems(facts, &states)].into_iter().flatten().collect::<Vec<_>>();
+    // After the node that it waits for.
+    problems.extend(encryption::stalled_change(facts));
+    let status =
+        if tally.partitions == 0 || tally.with_quorum < tally.partitions || facts.encryption.lacks_keys {
+            HealthStatus::Unavailable
+        } else if tally.with_every_copy < tally.partitions || !problems.is_empty() {
+            HealthStatus::Degraded
+        } else {
+            HealthStatus::Healthy
+        };
     let members = facts.layout.storage_nodes();
     let is_up = |id: &&NodeId| facts.nodes.get(id).is_some_and(|node| node.connected);
     let up: Vec<NodeId> = members.iter().filter(is_up).copied().collect();
@@ -61,6 +66,10 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
             .filter(|_| !zone_holds_sole_bridge(facts))
             .unwrap_or(0),
     });
+    let node = |(id, state): (NodeId, NodeState)| {
+        let rejected_rows = facts.encryption.rejections.get(&id).map_or(0, |rejections| rejections.count);
+        NodeHealth { id, state, rejected_rows }
+    };
     ClusterHealth {
         status,
         known_nodes: facts.nodes.len(),
@@ -75,12 +84,13 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
-        warnings: warnings(facts, &states),
+        warnings: encryption::warning(facts).into_iter().chain(warnings(facts, &states)).collect(),
         redundancy,
         capacity: capacity(facts),
         stored: facts.stored,
         failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
-        nodes: states.into_iter().map(|(id, state)| NodeHealth { id, state }).collect(),
+        nodes: states.into_iter().map(node).collect(),
+        encryption: Some(encryption_status(facts)),
     }
 }
 
@@ -163,6 +173,9 @@ fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> Stri
     };
     let all = tally.partitions;
     let outlook = match zone_failures_tolerated {
+        _ if facts.encryption.lacks_keys => {
+            "Requests to this gateway fail until it has the cluster's keys.".to_owned()
+        }
         _ if tally.with_quorum < all => {
             format!(
                 "Requests fail for {} of {all} partitions, which have no quorum.",

@@ -1,9 +1,10 @@
 //! Gathers the facts for the health model: the nodes' reports, and the size of the buckets.
 
-use super::facts::{Facts, NodeFacts};
+use super::facts::{EncryptionFacts, Facts, NodeFacts};
 use super::model::assess;
 use crate::domain::{DomainError, Gateway};
 use crate::http::tls::Tls;
+use crate::reseal::Resealer;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
@@ -12,7 +13,7 @@ use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::{NodeReport, NodeStatus, ReadReport, ReadStatus};
-use hayloft_proto::roster::MemberRole;
+use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ pub struct Monitor {
     membership: Arc<Membership>,
     gateway: Arc<Gateway>,
     tls: Option<Arc<Tls>>,
+    resealer: Option<Arc<Resealer>>,
     state: Mutex<State>,
 }
 
@@ -59,8 +61,13 @@ struct Poll {
 }
 
 impl Monitor {
-    pub fn new(membership: Arc<Membership>, gateway: Arc<Gateway>, tls: Option<Arc<Tls>>) -> Arc<Self> {
-        Arc::new(Self { membership, gateway, tls, state: Mutex::default() })
+    pub fn new(
+        membership: Arc<Membership>,
+        gateway: Arc<Gateway>,
+        tls: Option<Arc<Tls>>,
+        resealer: Option<Arc<Resealer>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { membership, gateway, tls, resealer, state: Mutex::default() })
     }
 
     /// The health by the latest reports. It waits for no node.
@@ -116,6 +123,7 @@ impl Monitor {
             .map(|member| (member.id, member))
             .collect();
         let own_machine = members.get(&cluster.pool().local_id()).map(|member| &member.name);
+        let encryption = self.encryption_facts(roster.as_deref());
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));
@@ -146,6 +154,28 @@ impl Monitor {
             certificate_renewal: self.tls.as_ref().map(|tls| tls.renewal()).unwrap_or_default(),
             stored: state.stored,
             unavailable,
+            encryption,
+        }
+    }
+
+    fn encryption_facts(&self, roster: Option<&Roster>) -> EncryptionFacts {
+        let Some(roster) = roster else { return EncryptionFacts::default() };
+        let (cluster, name) = (self.membership.cluster(), |member: &RosterMember| member.name.clone());
+        EncryptionFacts {
+            keys: roster.key_state(),
+            lacks_keys: cluster.keys().is_err(),
+            gateways_without_key: roster.gateways_without_key().map(name).collect(),
+            removed_gateways_with_key: roster.removed_gateways_with_key().map(name).collect(),
+            progress: self.resealer.as_ref().map(|resealer| resealer.progress()).unwrap_or_default(),
+            rejections: cluster.rejections(),
+            now: self.now(),
+        }
+    }
+
+    /// Ends the pause of a conversion that waits for an operator.
+    pub fn recheck_encryption(&self) {
+        if let Some(resealer) = &self.resealer {
+            resealer.check_now();
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) struct Problem {
     pub(super) manual: &'static str,
 }
 
-fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
+pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<String>) -> Problem {
     Problem { what, advice: advice.into(), manual }
 }
 

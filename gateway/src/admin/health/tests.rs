@@ -79,6 +79,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         certificate_renewal: crate::http::tls::Renewal::Manual,
         stored: None,
         unavailable: Vec::new(),
+        encryption: EncryptionFacts::default(),
     }
 }
 

@@ -1,14 +1,14 @@
 //! CreateInvitation.
 
 use super::{FULL_SCOPE, conflict, gateway_machines, list};
-use crate::admin::health::{AddressScope, choose_registrar, is_plain_name};
+use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
 use crate::http::date;
 use hayloft_common::config::size::format_duration;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, RegistrarInfo};
+use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, RegistrarInfo};
 use hayloft_proto::roster::{
     Grant, Invitation, MAX_ENTRIES_TO_INVITE, MAX_NAME, MemberRole, Roster, RosterMember, Statement, Token,
 };
@@ -88,13 +88,35 @@ fn address_warning(registrar: &RegistrarInfo) -> Option<String> {
     ))
 }
 
+fn warnings(
+    roster: &Roster,
+    grant: &Grant,
+    registrar: &RegistrarInfo,
+    encryption: EncryptionState,
+) -> Vec<String> {
+    let mut all: Vec<String> = address_warning(registrar).into_iter().collect();
+    if roster.members().any(|member| member.name == grant.name) {
+        all.push(format!(
+            "{} is a member already. This invitation adds only a gateway to it, with `hayloft join --no-storage`.",
+            grant.name
+        ));
+    }
+    if grant.storage && !grant.gateway && encryption == EncryptionState::Converting {
+        all.push(
+            "Existing data is still being encrypted. Give the machine a role only after `hayloft encryption --wait` has finished."
+                .to_owned(),
+        );
+    }
+    all
+}
+
 impl Admin {
     pub(in crate::admin) async fn create_invitation(
         &self,
         holder: &Holder,
         request: CreateInvitation,
     ) -> Result<CreatedInvitation, AdminError> {
-        holder.require(FULL_SCOPE, "invite a machine, which gains access to all data")?;
+        holder.require(FULL_SCOPE, "invite a machine, which can store and delete data")?;
         let (mut grant, lifetime) = validate(&request)?;
         let (roster, facts) = self.refresh().await;
         let roster = roster.ok_or(TrustError::NoRoster)?;
@@ -123,12 +145,10 @@ impl Admin {
             expires: date::iso(expires_ms),
             replaces: earlier.iter().map(|earlier| earlier.key).collect(),
             needs_recovery_key: grant.gateway || earlier.iter().any(|earlier| earlier.grant.gateway),
-            warnings: address_warning(&registrar).into_iter().collect(),
+            encryption: encryption_state(&facts),
+            warnings: warnings(&roster, &grant, &registrar, encryption_state(&facts)),
             registrar,
         };
-        created.warnings.extend(member.map(|member| {
-            format!("{} is a member already. This invitation adds only a gateway to it, with `hayloft join --no-storage`.", member.name)
-        }));
         if request.dry_run {
             return Ok(created);
         }
@@ -142,13 +162,9 @@ impl Admin {
         if !created.replaces.is_empty() {
             self.trust().sign(&roster.removal(created.replaces.clone()))?;
         }
-        self.trust().sign(&Statement::Invite(Invitation {
-            key,
-            grant,
-            registrar,
-            expires_ms,
-            keys: KeyState::default(),
-        }))?;
+        // Only a gateway's invitation records the key state.
+        let invitation = Invitation { key, grant, registrar, expires_ms, keys: KeyState::default() };
+        self.trust().sign(&Statement::Invite(invitation))?;
         let unconfirmed = self.deliver_roster().await.unconfirmed;
         let failure = |id: NodeId| unconfirmed.iter().find(|node| node.id == id);
         if let Some(node) = failure(registrar) {

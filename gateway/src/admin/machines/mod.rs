@@ -13,6 +13,7 @@ use crate::domain::DomainError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired};
+use hayloft_common::crypt::{KeyState, PLAINTEXT};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{ImportRoster, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode};
 use hayloft_proto::message::membership::GatewayInfo;
@@ -160,6 +161,7 @@ impl Admin {
         }
         let after =
             if let Some(before) = &before { before.merged(&bytes)? } else { self.first_roster(&bytes)? };
+        self.check_key_change(before.as_deref(), &after)?;
         if after.is_secret_retired() && !before.is_some_and(|before| before.is_secret_retired()) {
             self.check_retirement(&after, &facts)?;
             self.check_other_gateways(&after).await?;
@@ -247,7 +249,7 @@ impl Admin {
         let Some(imported) = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok()) else {
             return Vec::new();
         };
-        let known = self.trust().roster();
+        let (known, keys) = (self.trust().roster(), self.trust().key_state());
         let new =
             imported.entries().filter(|entry| !known.as_ref().is_some_and(|known| known.contains(entry)));
         let describe = |statement| match statement {
@@ -256,15 +258,34 @@ impl Admin {
                 let gateway = if invitation.grant.gateway { " with a gateway" } else { "" };
                 Some(format!("invite the machine \"{}\"{gateway}", invitation.grant.name))
             }
-            Statement::Remove { keys, .. } => Some(format!(
+            Statement::Remove { keys: revoked, .. } => Some(format!(
                 "revoke {}",
-                keys.iter().map(|key| self.name_of(*key)).collect::<Vec<_>>().join(" and ")
+                revoked.iter().map(|key| self.name_of(*key)).collect::<Vec<_>>().join(" and ")
             )),
             Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
+            Statement::NewKey(new) => Some(describe_new_key(keys, new.state)),
+            Statement::ShareKey { shares, .. } => {
+                let gateways: Vec<String> =
+                    shares.iter().map(|(gateway, _)| self.name_of(*gateway)).collect();
+                Some(format!("give the key to {}", gateways.join(" and ")))
+            }
+            Statement::RetireKeys { .. } => Some("retire the earlier key generations".to_owned()),
             Statement::Admit { .. } => None,
         };
         new.filter_map(|entry| describe(entry.statement()?)).collect()
     }
+}
+
+fn describe_new_key(before: KeyState, new: KeyState) -> String {
+    if !before.is_encrypted() {
+        return "encrypt the cluster".to_owned();
+    }
+    let readmitted = match new.oldest {
+        oldest if oldest >= before.oldest => "",
+        PLAINTEXT => " and accept plaintext again",
+        _ => " and accept retired generations again",
+    };
+    format!("rotate the keys to generation {}{readmitted}", new.newest)
 }
 
 /// The known nodes and the running gateways, including those of releases that do not announce themselves.

@@ -2,7 +2,7 @@
 
 use super::list::{self, FindError, Target};
 use super::{conflict, decode_base64};
-use crate::admin::health::{Facts, next_steps, removal_risks};
+use crate::admin::health::{Facts, encryption_state, next_steps, removal_risks};
 use crate::admin::{Admin, AdminError};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
@@ -61,6 +61,8 @@ impl Admin {
             needs_recovery_key: keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(&roster, *key)),
             keys,
             risks,
+            encryption: encryption_state(&facts),
+            new_generation: None,
             delivery: RosterDelivery::default(),
             next_steps: Vec::new(),
         };
@@ -76,8 +78,12 @@ impl Admin {
         }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
-        let is_signed = merged.is_some_and(|merged| removed.keys.iter().all(|key| merged.is_removed(*key)));
-        if removed.needs_recovery_key && !is_signed {
+        let merged = merged.filter(|merged| removed.keys.iter().all(|key| merged.is_removed(*key)));
+        if let Some(merged) = &merged {
+            self.check_key_change(Some(&*roster), merged)?;
+            removed.new_generation =
+                Some(merged.key_state().newest).filter(|new| *new > roster.key_state().newest);
+        } else if removed.needs_recovery_key {
             return Err(conflict(
                 "NeedsRecoveryKey",
                 format!("only the recovery key can remove {name}: use `hayloft remove`"),
@@ -86,7 +92,7 @@ impl Admin {
         // Staged first, because a gateway that removes its own machine can do nothing afterwards.
         let node = if let Target::Machine(machine) = &target { machine.node } else { None };
         self.stage_removals(&facts, node).await?;
-        if let Some(bytes) = signed.filter(|_| is_signed) {
+        if let Some(bytes) = signed.filter(|_| merged.is_some()) {
             self.trust().learn(&bytes)?;
         } else if !removed.keys.is_empty() {
             self.trust().sign(&roster.removal(removed.keys.clone()))?;

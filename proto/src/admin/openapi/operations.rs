@@ -48,6 +48,8 @@ const SHOW_SECRET: Parameter =
 const EVENT_LIMIT: Parameter =
     optional("limit", "integer", "The maximum number of events: 100 by default, at most 1000.");
 const BEFORE: Parameter = optional("before", "string", "The `next` of the previous response.");
+const RECHECK: Parameter =
+    optional("recheck", "boolean", "Make a blocked conversion check now whether it can continue.");
 const NODE: Parameter = optional(
     "node",
     "string",
@@ -137,6 +139,11 @@ impl Operation {
                 "Cut a machine off and stage the removal of its role, or cancel an invitation",
             )
             .body::<api::RemoveMachine>(),
+            E::GetEncryption => Self::new::<api::EncryptionInfo>(
+                "Cluster",
+                "Get the state of encryption, the progress of a key change, and the rejected rows",
+            )
+            .query(&[RECHECK]),
             E::GetClusterLayout => {
                 Self::new::<api::ClusterLayout>("Layout", "Get the newest layout and the staged changes")
             }
