@@ -247,6 +247,7 @@ mod tests {
         }
         for line in [
             "init --finish",
+            "init --existing --no-encryption",
             "init --existing --data /mnt/a",
             "join hl1-ABC --token-file f",
             "layout config",

@@ -5,26 +5,22 @@
 use super::apply::parse_timeout;
 use super::find::confirm;
 use super::layout_text::show_warnings;
-use super::report::Report;
-use super::status::show_steps;
+use super::report::{Report, show_steps, warn};
+use super::signer::Signer;
 use super::table::{Table, shown};
 use crate::client::{Client, read};
-use crate::recovery_key;
 use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    CreateInvitation, CreatedInvitation, Endpoint, ImportRoster, RemoveMachine, RemovedMachine,
-    RosterDelivery, RosterInfo,
+    CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RemoveMachine, RemovedMachine, RosterInfo,
 };
-use hayloft_proto::roster::{Grant, Invitation, Roster, SigningKey, Statement, Token};
+use hayloft_proto::roster::{Grant, Invitation, MemberRole, Statement, Token};
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Options of `hayloft invite`.
@@ -70,31 +66,6 @@ pub struct Remove {
     recovery_key_file: Option<PathBuf>,
 }
 
-/// Signs with the recovery key.
-struct Signer {
-    roster: Roster,
-    root: SigningKey,
-}
-
-impl Signer {
-    async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
-        // The roster is fetched after the prompt, which may take long.
-        let root = recovery_key::read(file)?.root_key();
-        let info: RosterInfo = read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?;
-        let roster = Roster::decode(&BASE64.decode(info.roster.context("this cluster has no roster")?)?)?;
-        anyhow::ensure!(roster.authority().root == root.id(), "this recovery key belongs to another cluster");
-        Ok(Self { roster, root })
-    }
-
-    /// An encoded roster with only these statements; the whole roster could exceed the size limit of a request.
-    fn sign(&self, statements: &[Statement]) -> anyhow::Result<String> {
-        let empty = Roster::new(self.roster.authority());
-        let signed =
-            statements.iter().try_fold(empty, |roster, statement| roster.signed(statement, &self.root))?;
-        Ok(BASE64.encode(signed.encode()))
-    }
-}
-
 async fn create(
     client: &Client,
     request: &CreateInvitation,
@@ -115,10 +86,10 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
         dry_run: true,
     };
     let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
-        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+        let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         // Checked again: an earlier invitation may have been used during the prompt.
-        let created = invite_signed(client, &signer, create(client, &request).await?.1).await?;
-        let is_member = signer.roster.members().any(|member| member.name == created.name);
+        let created = invite_signed(client, &mut signer, create(client, &request).await?.1).await?;
+        let is_member = signer.roster().members().any(|member| member.name == created.name);
         (serde_json::to_value(&created)?, created, is_member)
     } else {
         let (json, created) = create(client, &CreateInvitation { dry_run: false, ..request }).await?;
@@ -129,12 +100,13 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
 
 async fn invite_signed(
     client: &Client,
-    signer: &Signer,
+    signer: &mut Signer,
     plan: CreatedInvitation,
 ) -> anyhow::Result<CreatedInvitation> {
-    let token = Token::new(Env::real().random_bytes(), signer.root.id(), plan.registrar.addresses.clone());
+    let root = signer.roster().authority().root;
+    let token = Token::new(Env::real().random_bytes(), root, plan.registrar.addresses.clone());
     let key = token.key().id();
-    let mut statements = vec![Statement::Invite(Invitation {
+    let invitation = Invitation {
         key,
         grant: Grant {
             name: plan.name.clone(),
@@ -144,12 +116,14 @@ async fn invite_signed(
         },
         registrar: plan.registrar.id,
         expires_ms: read_iso(&plan.expires).context("the gateway sent an invalid expiry")?,
-        keys: KeyState::default(),
-    })];
-    statements.extend((!plan.replaces.is_empty()).then(|| signer.roster.removal(plan.replaces.clone())));
-    let json =
-        client.post(Endpoint::ImportRoster, &[], &ImportRoster { roster: signer.sign(&statements)? }).await?;
-    let delivery: RosterDelivery = read(Endpoint::ImportRoster, &json)?;
+        keys: if plan.gateway { signer.roster().key_state() } else { KeyState::default() },
+    };
+    signer.sign(&Statement::Invite(invitation))?;
+    if !plan.replaces.is_empty() {
+        let cancellation = signer.roster().removal(plan.replaces.clone());
+        signer.sign(&cancellation)?;
+    }
+    let delivery = signer.import(client).await?;
     anyhow::ensure!(
         delivery.confirmed.contains(&plan.registrar.id),
         "node {} did not save the invitation: see `hayloft status`, then try again",
@@ -173,9 +147,17 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
         (false, true) => {
             "A bridge stores no data and cannot read what it forwards. Its host can see who talks to whom, and disrupt that."
         }
-        (false, false) => {
+        (false, false) if created.encryption == EncryptionState::Off => {
             "Anyone who controls that machine can read the data that it stores, including S3 secret keys, and could tamper with it: \
-             nothing is encrypted on disk yet. Encrypt in the client what its host must not see."
+             this cluster is not encrypted. To change that, run `hayloft encrypt` before the machine gets a role."
+        }
+        (false, false) if created.encryption == EncryptionState::Converting => {
+            "Until the conversion has finished, anyone who controls that machine can read the data that is not yet encrypted, including \
+             S3 secret keys, and could tamper with it."
+        }
+        (false, false) => {
+            "That machine stores encrypted data, and gets no key. Its host sees names, sizes and times, but no contents and no secrets. \
+             With modified software, the host could delete data or bring back earlier states."
         }
     };
     let replaced =
@@ -212,7 +194,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     }
     let roster = if plan.needs_recovery_key {
         let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-        Some(signer.sign(&[signer.roster.removal(plan.keys.clone())])?)
+        Some(sign_removal(signer, &plan.keys)?)
     } else {
         None
     };
@@ -228,15 +210,47 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     Ok(Report::new(json, text))
 }
 
+/// The removal of a gateway also rotates the keys, so that nothing written afterwards is readable with its key.
+fn sign_removal(mut signer: Signer, keys: &[NodeId]) -> anyhow::Result<String> {
+    let roster = signer.roster();
+    let has_gateway =
+        roster.members().any(|member| member.role == MemberRole::Gateway && keys.contains(&member.id));
+    let (removal, state) = (roster.removal(keys.to_vec()), roster.key_state());
+    signer.sign(&removal)?;
+    // A stolen gateway must be removable even if no generation is left.
+    if has_gateway
+        && state.is_encrypted()
+        && let Err(error) = signer.start_generation(state.oldest)
+    {
+        warn(&format!("the removed gateway keeps the current key: {error}"));
+    }
+    Ok(signer.encode()?)
+}
+
+/// What a removed machine still has, and what to do about it.
+fn exposure(removed: &RemovedMachine) -> String {
+    if let Some(generation) = removed.new_generation {
+        return format!(
+            "The keys are rotated to generation {generation}, so it cannot read new data. Its gateway could read everything until now: if \
+             you do not trust its host, run `hayloft encryption --wait`, then replace all access keys and admin tokens, and check \
+             rights and policies."
+        );
+    }
+    let text = if removed.encryption.has_plaintext() {
+        "Unless it was only a bridge, it keeps the data and secrets on its disks: if you do not trust its host, replace the access \
+         keys and admin tokens that it may have seen."
+    } else {
+        "A storage node keeps names, sizes and encrypted data on its disks, and whatever it saw before the cluster was encrypted."
+    };
+    text.to_owned()
+}
+
 fn show_removal(removed: &RemovedMachine) -> String {
     let name = shown(&removed.name);
     let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
-        (false, false) => format!(
-            "Machine {name} is removed. Unless it was only a bridge, it keeps the data and secrets on its disks: if you do not \
-             trust its host, replace the access keys and admin tokens that it may have seen.\n"
-        ),
+        (false, false) => format!("Machine {name} is removed. {}\n", exposure(removed)),
         (false, true) => format!("Machine {name} was already removed.\n"),
     };
     if !removed.delivery.unconfirmed.is_empty() {

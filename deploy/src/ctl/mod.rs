@@ -6,6 +6,7 @@ mod apply;
 mod bucket;
 mod bucket_text;
 mod document;
+mod encryption;
 mod events;
 mod find;
 mod import;
@@ -21,12 +22,14 @@ mod progress;
 mod protect;
 mod report;
 mod setting;
+mod signer;
 mod snapshot;
 mod status;
 pub mod table;
 mod token;
 
 pub use report::Report;
+pub(crate) use signer::Signer;
 use table::shown;
 
 use crate::client::{Client, read};
@@ -140,11 +143,19 @@ pub enum Command {
         after_help = "Examples:\n  hayloft invite lyon\n  hayloft invite nice --gateway\n  hayloft invite vps --bridge"
     )]
     Invite(machines::Invite),
-    /// Cut a machine off from the cluster for good, or cancel an unused invitation
+    /// Cut a machine off from the cluster for good, or cancel an unused invitation. Removing a gateway rotates the keys
     #[command(after_help = "Example:\n  hayloft remove lyon --yes")]
     Remove(machines::Remove),
     /// List the machines of the cluster and the open invitations
     Machines,
+    /// Show whether the cluster is encrypted, the progress of a key change, and which nodes sent rejected rows
+    Encryption(encryption::Encryption),
+    /// Encrypt an existing cluster while it runs; needs the recovery key, and cannot be undone
+    #[command(after_help = "It is safe to interrupt and to repeat.\n\nExample:\n  hayloft encrypt --yes")]
+    Encrypt(encryption::KeyChange),
+    /// Rotate the encryption keys; needs the recovery key. It re-encrypts the metadata, and rewrites no blocks
+    #[command(after_help = "It is safe to interrupt.\n\nExample:\n  hayloft rotate --yes")]
+    Rotate(encryption::KeyChange),
     /// Manage the cluster layout: zones, capacities and the replication factor
     #[command(
         subcommand,
@@ -209,6 +220,9 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         Command::Invite(options) => machines::invite(client, options).await,
         Command::Remove(options) => machines::remove(client, options).await,
         Command::Machines => machines::list(client).await,
+        Command::Encryption(options) => encryption::state(client, options).await,
+        Command::Encrypt(options) => encryption::encrypt(client, options).await,
+        Command::Rotate(options) => encryption::rotate(client, options).await,
         Command::Layout(command) => layout::run(client, command).await,
         Command::Node(command) => node::run(client, command).await,
         Command::Repair(repair) => operate::repair(client, repair).await,

@@ -1,6 +1,6 @@
 //! How a change of the layout goes on: `hayloft layout history`, `hayloft layout wait`, a line of `hayloft status`.
 
-use super::report::{Report, ago, fields};
+use super::report::{ProgressLine, Report, ago, fields};
 use super::table::Table;
 use crate::client::{Client, read};
 use hayloft_common::config::size::human_duration;
@@ -9,14 +9,11 @@ use hayloft_proto::admin::{
 };
 use serde_json::Value;
 use std::fmt::Write as _;
-use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How often a log that is no terminal gets a line.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Before that, a rate says nothing.
 const RATE_AFTER: Duration = Duration::from_secs(5);
 /// Width of the bar, in characters.
@@ -42,11 +39,11 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
     loop {
         let (json, history) = get_history(client).await?;
         if is_settled(&history) {
-            display.clear();
+            display.line.clear();
             return Ok(Report::new(json, show(&history)));
         }
         if timeout.is_some_and(|timeout| start.elapsed() >= timeout) {
-            display.clear();
+            display.line.clear();
             let seconds = start.elapsed().as_secs();
             let refusal = format!(
                 "the layout is still changing after {seconds} s; the change continues in the background"
@@ -227,24 +224,18 @@ fn time_left(done_then: u64, done: u64, total: u64, passed: Duration) -> Option<
         .filter(|time| time.as_secs() > 0)
 }
 
-/// Shows progress on standard error: one line rewritten on a terminal, a line now and then elsewhere.
+/// Shows the progress, with an estimate of the time that is left.
 struct Display {
-    terminal: bool,
+    line: ProgressLine,
     /// Epoch, time and partitions done when the present phase was first seen.
     start: Option<(u64, Instant, u64)>,
     /// The most blocks that were left in the present phase, and when.
     most_blocks: (u64, Instant),
-    last_line: Option<Instant>,
 }
 
 impl Display {
     fn new() -> Self {
-        Self {
-            terminal: std::io::stderr().is_terminal(),
-            start: None,
-            most_blocks: (0, Instant::now()),
-            last_line: None,
-        }
+        Self { line: ProgressLine::new(), start: None, most_blocks: (0, Instant::now()) }
     }
 
     fn show(&mut self, history: &ClusterLayoutHistory) {
@@ -255,7 +246,7 @@ impl Display {
             _ => *self.start.insert((history.epoch, Instant::now(), done)),
         };
         let mut line = String::new();
-        if self.terminal && history.phase == LayoutPhase::Introduced {
+        if self.line.is_terminal && history.phase == LayoutPhase::Introduced {
             line = bar(done, total) + " ";
         }
         line += &one_line(history).unwrap_or_default();
@@ -271,21 +262,7 @@ impl Display {
         } else if let Some(left) = for_rows.max(for_blocks) {
             let _ = write!(line, "; about {} left", human_duration(left));
         }
-        let mut out = std::io::stderr().lock();
-        // Progress that can't be shown is no reason to fail.
-        if self.terminal {
-            let _ = write!(out, "\r\x1b[2K{line}");
-            let _ = out.flush();
-        } else if fresh || self.last_line.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            let _ = writeln!(out, "{line}");
-            self.last_line = Some(Instant::now());
-        }
-    }
-
-    fn clear(&self) {
-        if self.terminal && self.start.is_some() {
-            let _ = write!(std::io::stderr(), "\r\x1b[2K");
-        }
+        self.line.show(&line, fresh);
     }
 }
 

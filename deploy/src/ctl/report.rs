@@ -2,8 +2,15 @@
 
 use super::table::shown;
 use hayloft_common::config::size::human_duration;
+use hayloft_proto::admin::NextStep;
 use serde_json::Value;
+use std::fmt::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often a log that is no terminal gets a line of progress.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Follows output in which a gateway of release 0.2 or older left out the effective access.
 pub(super) const UNKNOWN_ACCESS: &str = "\nProperties (such as public or protected) and effective access are unknown: the gateway is too old to report them. \
@@ -31,6 +38,39 @@ pub(super) fn warn(text: &str) {
     eprintln!("hayloft: warning: {}", shown(text));
 }
 
+/// Shows progress on standard error: one line rewritten on a terminal, a line now and then elsewhere.
+pub(super) struct ProgressLine {
+    pub(super) is_terminal: bool,
+    shown_at: Option<Instant>,
+}
+
+impl ProgressLine {
+    pub(super) fn new() -> Self {
+        Self { is_terminal: std::io::stderr().is_terminal(), shown_at: None }
+    }
+
+    /// A log gets the first line of a new phase at once.
+    pub(super) fn show(&mut self, line: &str, is_new_phase: bool) {
+        let mut out = std::io::stderr().lock();
+        // Progress that can't be shown is no reason to fail.
+        if self.is_terminal {
+            let _ = write!(out, "\r\x1b[2K{line}");
+            let _ = out.flush();
+        } else if is_new_phase || self.shown_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            let _ = writeln!(out, "{line}");
+        } else {
+            return;
+        }
+        self.shown_at = Some(Instant::now());
+    }
+
+    pub(super) fn clear(&self) {
+        if self.is_terminal && self.shown_at.is_some() {
+            let _ = write!(std::io::stderr(), "\r\x1b[2K");
+        }
+    }
+}
+
 pub(super) fn ago(seconds: u64) -> String {
     format!("{} ago", human_duration(Duration::from_secs(seconds)))
 }
@@ -42,6 +82,18 @@ pub(super) fn fields(pairs: &[(&str, String)]) -> String {
         let pad = " ".repeat(width - name.chars().count());
         text + format!("{name}:{pad} {}", shown(value)).trim_end() + "\n"
     })
+}
+
+/// Each step after an empty line, with its commands on lines of their own.
+pub(super) fn show_steps(steps: &[NextStep]) -> String {
+    let mut text = String::new();
+    for step in steps {
+        let _ = writeln!(text, "\nNext: {}", shown(&step.text));
+        for command in &step.commands {
+            let _ = writeln!(text, "  {}", shown(command));
+        }
+    }
+    text
 }
 
 /// `R`, `W` and `O` for the rights that are there.

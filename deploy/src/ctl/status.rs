@@ -1,14 +1,15 @@
 //! `hayloft status`: nodes, roles and health.
 
+use super::encryption;
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
-use super::report::{Report, ago, fields};
+use super::report::{Report, ago, fields, show_steps};
 use super::table::{Table, shown};
 use crate::client::{Client, read};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, NextStep, Node, NodeState,
+    ClusterHealth, ClusterLayoutHistory, ClusterStatus, Endpoint, HealthStatus, Node, NodeState,
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -106,18 +107,6 @@ fn routes(status: &ClusterStatus) -> String {
     if table.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
-/// Each step after an empty line, with its commands on lines of their own.
-pub(super) fn show_steps(steps: &[NextStep]) -> String {
-    let mut text = String::new();
-    for step in steps {
-        let _ = writeln!(text, "\nNext: {}", shown(&step.text));
-        for command in &step.commands {
-            let _ = writeln!(text, "  {}", shown(command));
-        }
-    }
-    text
-}
-
 fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
     let mut text = nodes(status, health) + &disks(&status.nodes) + &routes(status);
     text.push('\n');
@@ -159,6 +148,7 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
         let (free, total) = (human_size(capacity.free_bytes), human_size(capacity.total_bytes));
         ("Usable space", format!("{about}{free} free of {total}, limited by {}", capacity.limited_by))
     }));
+    pairs.extend(health.encryption.as_ref().map(|status| ("Encryption", encryption::one_line(status))));
     pairs.push(("Layout version", status.layout_version.to_string()));
     pairs.extend(one_line(history).map(|line| ("Layout change", line)));
     text += &fields(&pairs);

@@ -273,6 +273,7 @@ fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcom
             &["hayloft init --existing".into()],
         );
         outcome.next("Then stop accepting the secret:", &["hayloft init --existing --finish".into()]);
+        outcome.say("This does not encrypt the data. `hayloft encrypt` can do that afterwards.");
     }
 }
 
@@ -311,6 +312,12 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
     );
     outcome.say(format!("       {}", config::path_line("roster_file", &gateway.paths.roster(Kind::Storage))));
     outcome.say("  3. Delete the secret's file. No restart is needed.");
+    if !roster.key_state().is_encrypted() {
+        outcome.next(
+            "The data is not encrypted. To encrypt it while the cluster runs:",
+            &["hayloft encrypt".into()],
+        );
+    }
     Ok(outcome)
 }
 

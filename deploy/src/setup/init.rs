@@ -4,7 +4,7 @@ use super::files::{self, Access};
 use super::install::{Daemons, Installer, Keys, Membership, Plan};
 use super::machine::Machine;
 use super::options::InitOptions;
-use super::outcome::{Outcome, word};
+use super::outcome::Outcome;
 use super::services;
 use super::{local_api, names, network, new_key};
 use crate::client::Client;
@@ -12,10 +12,12 @@ use crate::ctl::Connection;
 use crate::recovery_key;
 use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
+use hayloft_common::crypt::Generation;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ApplyClusterLayout, Endpoint, LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
+    ApplyClusterLayout, EncryptionState, Endpoint, LayoutParameters, NodeRole, RoleChange,
+    UpdateClusterLayout, ZoneRedundancy,
 };
 use hayloft_proto::roster::{Grant, InvitationState, RecoveryKey, Roster, Statement};
 use hayloft_proto::roster_file::{Addresses, SavedRoster};
@@ -26,6 +28,8 @@ use std::time::Duration;
 /// For daemons that the user may have started just before this command.
 const START_WAIT: Duration = Duration::from_secs(10);
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(1);
+/// A new cluster has no plaintext to accept.
+const FIRST_GENERATION: Generation = 1;
 const BOTH: Daemons = Daemons { node: true, gateway: true };
 
 pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
@@ -91,9 +95,14 @@ fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Resul
         let name = options.name.clone().unwrap_or_else(names::of_this_host);
         let zone = options.zone.clone().unwrap_or_else(|| name.clone());
         let add = Statement::Add(Grant { name, zone, storage: true, gateway: true }, keys.public());
-        Roster::new(key.authority())
+        let roster = Roster::new(key.authority())
             .signed(&add, &key.root_key())?
-            .signed(&Statement::RetireSecret, &key.root_key())?
+            .signed(&Statement::RetireSecret, &key.root_key())?;
+        if options.no_encryption {
+            roster
+        } else {
+            roster.with_new_key(&key, FIRST_GENERATION, &*Env::real().entropy)?
+        }
     };
     let member = installer.machine.node.id().and_then(|id| roster.member(id));
     let zone = member.context("the storage node's key is not in its roster")?.zone.clone();
@@ -220,6 +229,20 @@ async fn apply(client: &Client, id: NodeId, role: &NodeRole) -> anyhow::Result<(
     Ok(())
 }
 
+fn describe_encryption(options: &InitOptions, outcome: &mut Outcome) {
+    if outcome.encryption == Some(EncryptionState::Off) {
+        outcome.say("The cluster is not encrypted: whoever controls a storage node can read its data. `hayloft encrypt` changes that.");
+        return;
+    }
+    if options.no_encryption {
+        outcome.warn(
+            "--no-encryption is ignored, because the cluster is encrypted already, which cannot be undone"
+                .into(),
+        );
+    }
+    outcome.say("The cluster is encrypted. Without the recovery key and without a gateway, its data is lost for good.");
+}
+
 fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bool) {
     let Installer { machine, outcome, .. } = installer;
     outcome.layout_applied = Some(is_applied);
@@ -236,6 +259,7 @@ fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bo
         "This machine is {}, in zone {} of cluster {}.",
         outcome.name, outcome.zone, outcome.cluster_id
     ));
+    describe_encryption(options, outcome);
     new_key::advise(options.recovery_key_file.as_deref(), outcome);
     if let Some(capacity) = outcome.capacity.filter(|_| is_applied) {
         outcome
@@ -258,9 +282,6 @@ fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bo
         outcome.next("To add a machine:", &["hayloft invite NAME".into()]);
     } else {
         services::describe(&machine.daemons(), outcome);
-        let prefix = machine.paths.prefix();
-        let again =
-            if prefix == Path::new("/") { String::new() } else { format!(" --prefix {}", word(prefix)) };
-        outcome.next("Then apply the first layout:", &[format!("hayloft init{again}")]);
+        outcome.next("Then apply the first layout:", &[machine.command("init")]);
     }
 }

@@ -12,10 +12,12 @@ use super::services::{self, Started};
 use crate::client::Client;
 use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
+use hayloft_common::crypt::PLAINTEXT;
 use hayloft_common::env::Env;
+use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::identity::Identity;
 use hayloft_proto::join::{Applicant, Application, JoinError, JoinRefusal, Offer};
-use hayloft_proto::roster::{Grant, InvitationState, MemberRole, Roster, Token};
+use hayloft_proto::roster::{Entry, Grant, InvitationState, MemberRole, Roster, Statement, Token};
 use hayloft_proto::secure::tls::TlsSecure;
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -230,8 +232,25 @@ fn describe(installer: &mut Installer<'_>, reachability: Option<Reachability>, i
         outcome.say(
             "It runs a gateway: anyone who controls this machine can read and change all data in the cluster.",
         );
+        if is_new && outcome.encryption != Some(EncryptionState::Off) {
+            outcome.say("It gets the encryption keys from another gateway, and serves requests once any of them has been running.");
+        }
     } else if outcome.capacity.is_some() {
-        outcome.say("Data is not encrypted: anyone who controls this machine can read the copies on it, and the S3 secret keys.");
+        outcome.say(match outcome.encryption {
+            // The roster does not tell whether the blocks of a converted cluster are done.
+            Some(EncryptionState::On | EncryptionState::Rotating) if machine.roster.as_ref().is_some_and(was_converted) => {
+                "This machine has no key. Once `hayloft encrypt` has finished, it sees names, sizes and times, but no contents."
+            }
+            Some(EncryptionState::On | EncryptionState::Rotating) => {
+                "Data is encrypted, and this machine has no key: it sees names, sizes and times, but no contents."
+            }
+            Some(EncryptionState::Converting) => {
+                "Data is still being encrypted: until that is done, anyone who controls this machine can read some of it, and S3 secret keys."
+            }
+            Some(EncryptionState::Off) | None => {
+                "Data is not encrypted: anyone who controls this machine can read the copies on it, and the S3 secret keys."
+            }
+        });
     } else if is_new {
         outcome.say("It is a bridge: it stores no data, and cannot read the connections that it carries.");
     }
@@ -247,6 +266,11 @@ fn describe(installer: &mut Installer<'_>, reachability: Option<Reachability>, i
         let (text, command) = next_step(roster, &outcome.zone);
         outcome.next(text, &[command.into()]);
     }
+}
+
+fn was_converted(roster: &Roster) -> bool {
+    let mut statements = roster.entries().filter_map(Entry::statement);
+    statements.any(|statement| matches!(statement, Statement::NewKey(new) if new.state.oldest == PLAINTEXT))
 }
 
 fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachability) {

@@ -11,7 +11,7 @@ use hayloft_proto::identity::Identity;
 use hayloft_proto::roster::{MachineKeys, Roster};
 use hayloft_proto::roster_file::SavedRoster;
 use hayloft_proto::trust::cluster_of;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Why a machine cannot be set up as it is.
 #[derive(Debug, thiserror::Error)]
@@ -114,6 +114,16 @@ impl Machine {
             "To give it a new gateway, stop the old one, move its files aside, and repeat this command. This deletes nothing:\n{}",
             moves.join("\n")
         )
+    }
+
+    /// The command line that runs a setup command on this machine.
+    pub(super) fn command(&self, name: &str) -> String {
+        let prefix = self.paths.prefix();
+        if prefix == Path::new("/") {
+            format!("hayloft {name}")
+        } else {
+            format!("hayloft {name} --prefix {}", word(prefix))
+        }
     }
 
     pub(super) fn start_over(&self) -> String {

@@ -21,6 +21,7 @@ mod outcome;
 mod paths;
 mod recover;
 mod services;
+mod survivors;
 
 use crate::ctl::{Connection, Report};
 use clap::Subcommand;
@@ -28,7 +29,7 @@ use clap::Subcommand;
 /// The commands that set up this machine.
 #[derive(Subcommand, Debug)]
 pub enum Command {
-    /// Create a cluster on this machine, or convert a cluster that uses rpc_secret to a roster
+    /// Create an encrypted cluster on this machine, or convert a cluster that uses rpc_secret to a roster
     #[command(after_help = "It is safe to repeat, and never replaces a configuration that was edited.\n\n\
         Examples:\n  sudo hayloft init --address paris.example.org --name paris --data /mnt/disk1/hayloft\n  \
         sudo hayloft init --address paris.example.org --recovery-key-file key.txt --json\n  \

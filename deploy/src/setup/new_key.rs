@@ -70,7 +70,8 @@ fn show(key: &RecoveryKey) -> anyhow::Result<()> {
     eprintln!(
         "Recovery key:  {}\n\n\
          Write it down and keep it outside this home. It is not stored, and is shown only now. You need it to add or\n\
-         remove a gateway, and when all gateways are lost. Anyone who has it can take over the cluster.\n\
+         remove a gateway, to rotate keys, and when all gateways are lost. Anyone who has it can take over the cluster.\n\
+         Without this key and without a gateway, encrypted data is lost for good.\n\
          It replaces any key from an earlier attempt that did not finish.\n",
         key.to_text()
     );

@@ -83,9 +83,12 @@ pub struct InitOptions {
     /// File with the recovery key. If it does not exist and a new key is needed, the key is written there instead of shown
     #[arg(long, value_name = "FILE")]
     pub(super) recovery_key_file: Option<PathBuf>,
+    /// Store data unencrypted, so that equal data is stored once and the recovery key is not needed to read it
+    #[arg(long)]
+    pub(super) no_encryption: bool,
     /// Convert a running cluster from rpc_secret to a roster. Run it on the machine of each gateway
     #[arg(long, conflicts_with_all = [
-        "address", "data", "capacity", "bind", "rpc_port", "s3_port", "admin_port", "metrics_port",
+        "address", "data", "capacity", "bind", "rpc_port", "s3_port", "admin_port", "metrics_port", "no_encryption",
     ])]
     pub(super) existing: bool,
     /// With --existing: stop accepting rpc_secret, once all nodes and gateways are in the roster. Stopped gateways are not checked

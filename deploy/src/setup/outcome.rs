@@ -3,6 +3,7 @@
 use crate::ctl::Report;
 use crate::ctl::table::{quoted, shown};
 use hayloft_common::id::NodeId;
+use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::roster::Roster;
 use serde::Serialize;
 use std::path::Path;
@@ -17,6 +18,8 @@ pub(super) struct Outcome {
     pub(super) name: String,
     pub(super) zone: String,
     pub(super) cluster_id: String,
+    /// `None` while a recovered machine has heard from no node.
+    pub(super) encryption: Option<EncryptionState>,
     node_id: Option<NodeId>,
     gateway_id: Option<NodeId>,
     /// Bytes that this run offered to the cluster.
@@ -49,6 +52,7 @@ impl Outcome {
             (self.name, self.zone) = (member.name.clone(), member.zone.clone());
         }
         self.cluster_id = roster.authority().cluster.to_string();
+        self.encryption = Some(roster.key_state().into());
         (self.node_id, self.gateway_id) = (node, gateway);
     }
 

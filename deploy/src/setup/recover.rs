@@ -1,6 +1,7 @@
 //! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left.
 //!
-//! The machine starts with a roster of one entry, its own. The surviving nodes accept it on that evidence, and send the rest.
+//! The machine starts with a roster of one entry, its own. The surviving nodes accept it on that evidence, and send the rest. Only then
+//! is the key generation known, so a machine that reaches no node gets the keys when the command is repeated.
 
 use super::files;
 use super::install::{Daemons, Installer, Membership};
@@ -8,25 +9,22 @@ use super::machine::Machine;
 use super::network::DEFAULT_RPC_PORT;
 use super::options::RecoverOptions;
 use super::outcome::Outcome;
-use super::{names, new_key, services};
+use super::{local_api, names, new_key, services, survivors};
 use crate::ctl::table::quoted;
+use crate::ctl::{Connection, Signer};
 use crate::recovery_key;
 use anyhow::Context as _;
 use hayloft_common::config::size::format_size;
 use hayloft_common::env::Env;
-use hayloft_proto::client::Pool;
-use hayloft_proto::error::{Refusal, RpcError};
-use hayloft_proto::hello::{Member, Role};
+use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::identity::Identity;
-use hayloft_proto::limits::Limits;
 use hayloft_proto::roster::{Authority, Grant, Roster, Statement};
 use hayloft_proto::roster_file::SavedRoster;
-use hayloft_proto::secure::tls::TlsSecure;
-use hayloft_proto::trust::Trust;
-use std::sync::Arc;
+use std::time::Duration;
 
 /// Digits of the gateway's key that are added to the name, since the names in use are not known yet.
 const SUFFIX_DIGITS: usize = 6;
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     let mut installer = Installer::open(&options.machine)?;
@@ -52,10 +50,14 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     }
     let peers: Vec<String> =
         options.peer.iter().map(|peer| peer.with_default_port(DEFAULT_RPC_PORT)).collect();
-    if machine.gateway.config.is_none() {
+    let is_new = machine.gateway.config.is_none();
+    if is_new {
         enrol(options, &mut installer, &peers).await?;
     }
     installer.start().await?;
+    if !is_new && lacks_key(&installer.machine) {
+        share_key(options, &mut installer).await.context("cannot give the encryption keys to the gateway")?;
+    }
     describe(&mut installer, &peers);
     Ok(installer.outcome)
 }
@@ -92,10 +94,9 @@ async fn enrol(
     }
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
     let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
-    let saved = SavedRoster { roster, addresses };
-    for problem in greet(gateway, &saved, peers).await? {
-        installer.outcome.warn(problem);
-    }
+    let mut saved = SavedRoster { roster, addresses };
+    let merged = survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
+    saved.roster = merged.with_key_shared(&key, &*Env::real().entropy)?;
     if machine.roster.is_none() {
         files::remove(&machine.paths.first_layout())?;
     }
@@ -122,29 +123,57 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
     }
 }
 
-/// Presents the new entry to the peers, which reveals a wrong key or cluster ID before the files are written. Returns a warning for
-/// each peer that did not accept it.
-async fn greet(gateway: &Identity, saved: &SavedRoster, peers: &[String]) -> anyhow::Result<Vec<String>> {
-    let trust = Trust::new(gateway.signing_key(), None, Some(saved.clone()), None)?;
-    let member = Member::with_trust(trust, Role::Gateway);
-    let pool = Pool::new(Env::real(), Arc::new(TlsSecure::new(gateway)?), member, Limits::default());
-    let (mut problems, mut refusal) = (Vec::new(), None);
-    for peer in peers {
-        let Err(error) = pool.dial_unknown(peer).await else { continue };
-        if let RpcError::Refused(Refusal::WrongCluster | Refusal::NotInRoster | Refusal::WrongSecret) = error
-        {
-            refusal = Some(peer);
-        }
-        problems.push(format!("cannot connect to {peer}, which the daemons will keep trying: {error}"));
+/// Gives the keys to a gateway that has learned only after its start that the cluster is encrypted.
+async fn share_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
+    let Some(config) = &installer.machine.gateway.config else { return Ok(()) };
+    let client = local_api::gateway(config, &Connection::default())?;
+    let mut signer = Signer::new(&client, options.recovery_key_file.as_deref()).await?;
+    signer.share_key()?;
+    signer.import(&client).await?;
+    // The gateway saves its roster in the background.
+    let paths = installer.machine.paths.clone();
+    let reread = async || {
+        let machine = Machine::read(paths.clone())?;
+        anyhow::ensure!(
+            !lacks_key(&machine),
+            "the gateway has not saved the key: see its log, or run `hayloft rotate`"
+        );
+        Ok(machine)
+    };
+    installer.machine = local_api::retry(SAVE_TIMEOUT, reread).await?;
+    installer.outcome.changes.push("gave the encryption keys to the gateway".into());
+    Ok(())
+}
+
+fn lacks_key(machine: &Machine) -> bool {
+    machine.roster.as_ref().zip(machine.gateway.key.as_ref()).is_some_and(|(roster, gateway)| {
+        roster.key_state().is_encrypted() && roster.ring_for(&gateway.signing_key()).is_none()
+    })
+}
+
+/// Says what the nodes have told of the encryption. False if none has answered yet.
+fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
+    let Some(roster) =
+        machine.roster.as_ref().filter(|roster| roster.is_secret_retired() || roster.entries().len() > 1)
+    else {
+        outcome.encryption = None;
+        return false;
+    };
+    let keys = roster.key_state();
+    if !keys.is_encrypted() {
+        outcome.say(
+            "According to the nodes, the cluster is not encrypted. If you know that it is, they are out of date or dishonest: let no \
+             client use this gateway until `hayloft encryption` agrees with you.",
+        );
+    } else if lacks_key(machine) {
+        outcome.warn("this gateway has no share of the cluster's newest key: run `hayloft rotate`".into());
+    } else {
+        outcome.say(format!(
+            "The cluster is encrypted, and this gateway has its keys (generation {}).",
+            keys.newest
+        ));
     }
-    match refusal {
-        Some(peer) if problems.len() == peers.len() => anyhow::bail!(
-            "the node at {peer} does not accept this recovery key for cluster {}. Check the key. If the cluster was converted from \
-             rpc_secret, pass the ID that `hayloft init --existing` printed with --cluster-id",
-            saved.roster.authority().cluster
-        ),
-        _ => Ok(problems),
-    }
+    true
 }
 
 fn describe(installer: &mut Installer<'_>, peers: &[String]) {
@@ -162,21 +191,30 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
         ));
         outcome.say("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
     }
+    let is_known = describe_encryption(machine, outcome);
     services::describe(&machine.daemons(), outcome);
     outcome.next(
         "Wait until the surviving nodes are up, and the lost machines are listed:",
         &["hayloft status".into()],
     );
+    if !is_known {
+        outcome.next(
+            "No node has answered yet. If the cluster is encrypted, the gateway serves no data until you then repeat this command:",
+            &[machine.command("recover")],
+        );
+    }
     if let Some((node, capacity)) = machine.node.id().zip(outcome.capacity) {
         let (id, zone) = (&node.to_string()[..16], quoted(&outcome.zone));
         let assign =
             format!("hayloft layout assign {id} --zone {zone} --capacity {}", capacity_text(capacity));
         outcome.next("The layout is unchanged. Stage a role for this machine's node:", &[assign]);
     }
-    outcome.next(
-        "Remove each lost machine. That command shows how to apply the layout:",
-        &["hayloft remove NAME".into()],
-    );
+    let text = if outcome.encryption == Some(EncryptionState::Off) {
+        "Remove each lost machine. That command shows how to apply the layout:"
+    } else {
+        "Remove each lost machine. That rotates the keys that its gateway had, and shows how to apply the layout:"
+    };
+    outcome.next(text, &["hayloft remove NAME".into()]);
 }
 
 /// A size that parses back exactly, in a decimal unit where one fits.

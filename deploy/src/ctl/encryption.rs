@@ -1,0 +1,327 @@
+//! `hayloft encrypt`, `rotate` and `encryption`.
+//!
+//! A command only signs the start of a key generation. The gateways re-encrypt the data, so it can be interrupted at any time.
+
+use super::find::confirm;
+use super::layout_text::show_warnings;
+use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
+use super::signer::Signer;
+use super::table::{Table, shown};
+use crate::client::{Client, read};
+use anyhow::Context as _;
+use clap::Args;
+use hayloft_common::config::size::human_size;
+use hayloft_common::crypt::{Generation, KeyState, PLAINTEXT};
+use hayloft_proto::admin::{
+    EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, Endpoint,
+};
+use serde_json::Value;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// For a blocked conversion to notice that the operator has acted.
+const RECHECK_TIME: Duration = Duration::from_secs(10);
+const CONTINUES: &str =
+    "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
+const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes can read secrets and forge rights. So afterwards:\n\
+    - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
+    - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
+    - Delete old metadata snapshots and backups of the nodes. Their disks may keep traces of plaintext in free space.\n";
+
+/// Options of `hayloft encrypt` and `hayloft rotate`.
+#[derive(Args, Debug)]
+pub struct KeyChange {
+    /// File that holds the recovery key [env: HAYLOFT_RECOVERY_KEY holds the key itself] [default: ask on the terminal]
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+    /// Confirm the change, which cannot be undone
+    #[arg(long)]
+    yes: bool,
+    /// Return at once, and leave the re-encryption to run in the background
+    #[arg(long)]
+    no_wait: bool,
+    /// After restoring an older metadata snapshot: accept rows of retired keys (rotate) or also plaintext rows (encrypt) until
+    /// they are re-encrypted. Forged rows of that kind are accepted too
+    #[arg(long)]
+    readmit: bool,
+}
+
+/// Options of `hayloft encryption`.
+#[derive(Args, Debug)]
+pub struct Encryption {
+    /// Show the progress of a conversion or key rotation until it has finished
+    #[arg(long)]
+    wait: bool,
+}
+
+/// An answer of GetEncryption.
+struct Answer {
+    json: Value,
+    info: EncryptionInfo,
+}
+
+impl Answer {
+    async fn get(client: &Client) -> anyhow::Result<Self> {
+        let json = client.get(Endpoint::GetEncryption, &[]).await?;
+        Ok(Self { info: read(Endpoint::GetEncryption, &json)?, json })
+    }
+
+    fn keys(&self) -> KeyState {
+        KeyState { newest: self.info.status.generation, oldest: self.info.status.oldest_generation }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.info.status.progress.as_ref().is_some_and(|progress| progress.is_blocked)
+    }
+
+    fn report(self) -> Report {
+        Report::new(self.json, show(&self.info))
+    }
+}
+
+pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Result<Report> {
+    let answer = Answer::get(client).await?;
+    if !options.wait {
+        return Ok(answer.report());
+    }
+    let is_conversion = answer.info.status.state == EncryptionState::Converting;
+    Ok(with_advice(wait(client, answer).await?, is_conversion))
+}
+
+/// Whether `encrypt` has to start a generation. Otherwise it only shows the progress.
+fn must_convert(keys: KeyState, readmit: bool) -> bool {
+    !keys.is_encrypted() || readmit && keys.oldest != PLAINTEXT
+}
+
+/// The oldest generation that a rotation accepts. Rows of an unfinished change must stay readable.
+fn oldest_for_rotation(keys: KeyState, readmit: bool) -> Generation {
+    if readmit { keys.oldest.min(PLAINTEXT + 1) } else { keys.oldest }
+}
+
+pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
+    let answer = Answer::get(client).await?;
+    if !answer.info.prerequisites.is_empty() {
+        let refusal = "the cluster cannot be encrypted yet, so nothing was changed: follow the steps, then repeat this command";
+        return Ok(Report { refusal: Some(refusal.to_owned()), ..answer.report() });
+    }
+    let is_new = must_convert(answer.keys(), options.readmit);
+    if is_new {
+        let what = if answer.keys().is_encrypted() {
+            "accept plaintext rows again, including any that a storage node has forged, and encrypt them"
+        } else {
+            "encrypt all data, which cannot be undone. Equal data is then stored separately, and if the recovery key and all \
+             gateways are lost, so is the data"
+        };
+        confirm(options.yes, what)?;
+        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+        // Somebody else may have started it during the prompt.
+        if must_convert(signer.roster().key_state(), options.readmit) {
+            start_generation(client, signer, PLAINTEXT).await?;
+        }
+    }
+    let is_conversion = is_new || answer.info.status.state == EncryptionState::Converting;
+    Ok(with_advice(follow(client, options).await?, is_conversion))
+}
+
+pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
+    anyhow::ensure!(
+        Answer::get(client).await?.keys().is_encrypted(),
+        "this cluster is not encrypted, so it has no keys to rotate: see `hayloft encrypt`, or `hayloft rotate-secret` for rpc_secret"
+    );
+    let what = if options.readmit {
+        "accept rows of retired keys again, including any that were forged with a removed gateway's key, and re-encrypt them"
+    } else {
+        "start a new key generation, and re-encrypt all metadata with it"
+    };
+    confirm(options.yes, what)?;
+    let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+    let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
+    start_generation(client, signer, oldest).await?;
+    follow(client, options).await
+}
+
+async fn start_generation(client: &Client, mut signer: Signer, oldest: Generation) -> anyhow::Result<()> {
+    signer.start_generation(oldest)?;
+    for node in signer.import(client).await?.unconfirmed {
+        warn(&format!(
+            "node {} learns of the new key generation when it is reachable ({})",
+            node.name, node.error
+        ));
+    }
+    Ok(())
+}
+
+async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
+    let answer = Answer::get(client).await.map_err(lost_sight)?;
+    if options.no_wait { Ok(answer.report()) } else { wait(client, answer).await }
+}
+
+fn lost_sight(error: anyhow::Error) -> anyhow::Error {
+    error.context(format!("cannot read the progress, but {CONTINUES}"))
+}
+
+async fn wait(client: &Client, mut answer: Answer) -> anyhow::Result<Report> {
+    let (mut line, start) = (ProgressLine::new(), Instant::now());
+    let poll = async {
+        if answer.is_blocked() {
+            client.get(Endpoint::GetEncryption, &[("recheck", "true")]).await?;
+        }
+        while answer.info.status.state.is_changing() {
+            if answer.is_blocked() && start.elapsed() > RECHECK_TIME {
+                return Ok(Some("some data cannot be encrypted until you act: see the warnings".to_owned()));
+            }
+            line.show(&one_line(&answer.info.status), false);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            answer = Answer::get(client).await.map_err(lost_sight)?;
+        }
+        anyhow::Ok(None)
+    };
+    let refusal = tokio::select! {
+        // First, so that the handler is installed before any progress is shown.
+        biased;
+        signal = tokio::signal::ctrl_c() => {
+            signal.context("cannot wait for Ctrl-C").map(|()| Some(format!("stopped waiting; {CONTINUES}")))
+        }
+        result = poll => result,
+    };
+    line.clear();
+    Ok(Report { refusal: refusal?, ..answer.report() })
+}
+
+fn with_advice(mut report: Report, is_conversion: bool) -> Report {
+    if is_conversion {
+        report.text.push('\n');
+        report.text += AFTER_CONVERSION;
+    }
+    report
+}
+
+fn show_progress(progress: &EncryptionProgress) -> String {
+    let (done, bytes) = (progress.done, progress.done_bytes);
+    let mut text = match progress.stage {
+        EncryptionStage::Rows => {
+            let total = progress.remaining.map(|left| format!(" of about {}", done.saturating_add(left)));
+            format!("{done}{} rows done", total.unwrap_or_default())
+        }
+        EncryptionStage::Blocks => {
+            let total = progress
+                .remaining_bytes
+                .map(|left| format!(" of about {}", human_size(bytes.saturating_add(left))));
+            format!("{}{} of objects done", human_size(bytes), total.unwrap_or_default())
+        }
+    };
+    if !progress.waiting_for.is_empty() {
+        let _ = write!(text, "; waiting for {}", progress.waiting_for.join(", "));
+    } else if let Some(error) = &progress.error {
+        let _ = write!(text, "; retrying after an error: {error}");
+    }
+    text
+}
+
+/// The state and the progress.
+pub(super) fn one_line(status: &EncryptionStatus) -> String {
+    let generation = status.generation;
+    let state = match status.state {
+        EncryptionState::Off => "off".to_owned(),
+        EncryptionState::On => format!("on, key generation {generation}"),
+        EncryptionState::Converting => format!("converting to key generation {generation}"),
+        EncryptionState::Rotating => format!("rotating to key generation {generation}"),
+    };
+    let lacks_keys = (!status.has_keys).then(|| "this gateway has NO KEYS".to_owned());
+    let parts = [state].into_iter().chain(status.progress.as_ref().map(show_progress)).chain(lacks_keys);
+    shown(&parts.collect::<Vec<_>>().join("; "))
+}
+
+fn show(info: &EncryptionInfo) -> String {
+    let meaning = match info.status.state {
+        EncryptionState::Off => {
+            "Whoever controls a storage node can read the data on it, and the S3 secret keys."
+        }
+        EncryptionState::Converting => {
+            "New data is encrypted. Storage nodes still hold plaintext. To wait: hayloft encryption --wait"
+        }
+        EncryptionState::On => "Storage nodes see names, sizes and times, but no contents and no secrets.",
+        EncryptionState::Rotating => {
+            "New data uses the new key. Earlier keys are accepted until all metadata is re-encrypted. To wait: hayloft encryption --wait"
+        }
+    };
+    let mut text = fields(&[("Encryption", one_line(&info.status))]) + meaning + "\n";
+    let mut table = Table::new(&["Node", ">Rejected rows", "Last", "Reason"]);
+    for rows in &info.rejections {
+        table.row([
+            rows.name.clone(),
+            rows.count.to_string(),
+            ago(rows.last_secs_ago),
+            rows.last_row.clone(),
+        ]);
+    }
+    if !table.is_empty() {
+        let _ = write!(
+            text,
+            "\nRows that this gateway has rejected since it started, the earliest sender first:\n{table}"
+        );
+    }
+    if info.skipped > 0 {
+        let _ = writeln!(
+            text,
+            "\nForged or damaged rows and objects that could not be encrypted: {}",
+            info.skipped
+        );
+    }
+    for example in &info.skipped_examples {
+        let _ = writeln!(text, "- {}", shown(example));
+    }
+    text += &show_warnings(&info.warnings);
+    text += &show_steps(&info.prerequisites);
+    if info.status.state == EncryptionState::Off && info.prerequisites.is_empty() {
+        text += "\nTo encrypt the cluster while it runs: hayloft encrypt\n";
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_change_never_drops_a_generation_that_is_in_use() {
+        // The state, then for each of no option and --readmit: whether `encrypt` signs, and what `rotate` accepts.
+        for ((newest, oldest), converts, accepts) in [
+            ((1, 0), [false, false], [0, 0]),
+            ((3, 2), [false, true], [2, 1]),
+            ((3, 3), [false, true], [3, 1]),
+        ] {
+            let keys = KeyState { newest, oldest };
+            assert_eq!([false, true].map(|readmit| must_convert(keys, readmit)), converts);
+            assert_eq!([false, true].map(|readmit| oldest_for_rotation(keys, readmit)), accepts);
+        }
+        assert!(must_convert(KeyState::default(), false));
+    }
+
+    #[test]
+    fn progress_and_rejections_are_shown_without_control_characters() {
+        let info = json!({
+            "state": "converting", "generation": 1, "oldestGeneration": 0, "hasKeys": true,
+            "progress": {
+                "stage": "rows", "done": 7, "doneBytes": 700, "remaining": 3, "remainingBytes": 300, "waitingFor": [],
+                "isBlocked": false, "error": "disk\u{1b}[2J",
+            },
+            "skipped": 1, "skippedExamples": ["key\u{1b}[2J"],
+            "gatewaysWithoutKey": [], "removedGatewaysWithKey": [], "warnings": [], "prerequisites": [],
+            "rejections": [{
+                "node": "ab".repeat(32), "name": "lyon", "count": 3, "cause": "forged", "lastRow": "a row\u{1b}[2J",
+                "lastSecsAgo": 180, "isRecent": true,
+            }],
+        });
+        let text = show(&serde_json::from_value(info).unwrap());
+        assert!(
+            text.starts_with("Encryption: converting to key generation 1; 7 of about 10 rows done; retrying"),
+            "{text}"
+        );
+        assert!(text.contains("3  3 min ago  a row") && !text.contains('\u{1b}'), "{text}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Fetches the roster for `hayloft recover` from every storage node that can be reached.
+//!
+//! A single node could hide that the cluster is encrypted, or that its keys were rotated. One honest node reveals that.
+
+use super::outcome::Outcome;
+use anyhow::Context as _;
+use futures::future::join_all;
+use hayloft_common::env::Env;
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
+use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_proto::client::Pool;
+use hayloft_proto::cluster::{Cluster, NoLayoutStore};
+use hayloft_proto::error::{Refusal, RpcError};
+use hayloft_proto::hello::{Member, Role};
+use hayloft_proto::identity::Identity;
+use hayloft_proto::limits::Limits;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::roster::Roster;
+use hayloft_proto::roster_file::SavedRoster;
+use hayloft_proto::secure::tls::TlsSecure;
+use hayloft_proto::trust::Trust;
+use std::sync::Arc;
+
+/// Acts as the new gateway. Its gossip is never started, so its connections end when it is dropped.
+fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Membership>> {
+    let (env, trust) = (Env::real(), Trust::new(gateway.signing_key(), None, Some(saved.clone()), None)?);
+    let member = Member::with_trust(trust, Role::Gateway);
+    let pool = Pool::new(env.clone(), Arc::new(TlsSecure::new(gateway)?), member, Limits::default());
+    let parameters = Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum };
+    let layout = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
+    let cluster =
+        Cluster::new(env, Arc::new(pool), None, ConsistencyMode::Consistent, layout, Arc::new(NoLayoutStore));
+    Ok(Membership::new(cluster, None, Vec::new(), StagedChanges::default()))
+}
+
+/// The union of `saved` and the rosters of the peers, of the nodes that `saved` remembers, and of the nodes that those know.
+///
+/// The peers reveal a wrong key or cluster ID before any file is written. Each one that fails gets a warning.
+pub(super) async fn merged_roster(
+    gateway: &Identity,
+    saved: &SavedRoster,
+    peers: &[String],
+    outcome: &mut Outcome,
+) -> anyhow::Result<Roster> {
+    let membership = membership(gateway, saved)?;
+    let pool = membership.cluster().pool();
+    let (mut nodes, mut problems, mut refusal) = (Vec::new(), Vec::new(), None);
+    for peer in peers {
+        match pool.dial_unknown(peer).await {
+            Ok(node) => nodes.push((node, peer)),
+            Err(error) => {
+                if let RpcError::Refused(
+                    Refusal::WrongCluster | Refusal::NotInRoster | Refusal::WrongSecret,
+                ) = error
+                {
+                    refusal = Some(peer);
+                }
+                problems
+                    .push(format!("cannot connect to {peer}, which the daemons will keep trying: {error}"));
+            }
+        }
+    }
+    if let Some(peer) = refusal.filter(|_| nodes.is_empty()) {
+        anyhow::bail!(
+            "the node at {peer} does not accept this recovery key for cluster {}. Check the key. If the cluster was converted from \
+             rpc_secret, pass the ID that `hayloft init --existing` printed with --cluster-id",
+            saved.roster.authority().cluster
+        );
+    }
+    for problem in problems {
+        outcome.warn(problem);
+    }
+    let remembered = saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
+    let remembered: Vec<_> =
+        remembered.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
+    // A node that fails here is not counted below.
+    join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.meet(*node, address))).await;
+    let answers = membership.sync_roster_everywhere().await;
+    if !answers.is_empty() {
+        let answered = answers.iter().filter(|(_, result)| result.is_ok()).count();
+        outcome.say(format!("{answered} of {} storage nodes have sent their rosters.", answers.len()));
+    }
+    let roster = pool.trust().roster().context("the gateway has no roster")?;
+    Ok(Roster::clone(&roster))
+}
