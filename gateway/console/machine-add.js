@@ -27,16 +27,28 @@ const KINDS = [
   },
 ];
 
+const CIPHERTEXT_ONLY =
+  "The machine stores encrypted data and gets no key. Its host sees names, sizes and times, but no contents and no secrets. With modified software, it could delete data or bring back earlier states.";
+
+/** @type {Record<Api.EncryptionState, string>} */
+const STORAGE_EXPOSURE = {
+  off: "This cluster is not encrypted. Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys, and could destroy data.",
+  converting:
+    "Until the conversion has finished, its host can read the data that is not yet encrypted, including S3 secret keys, and could destroy data.",
+  on: CIPHERTEXT_ONLY,
+  rotating: CIPHERTEXT_ONLY,
+};
+
 /**
  * What the person who hosts the machine can see.
  * @param {Api.CreatedInvitation} invitation
  */
-function exposure({ gateway, bridgeOnly }) {
+function exposure({ gateway, bridgeOnly, encryption = "off" }) {
   const text = gateway
     ? "Anyone who controls a gateway can read, change and delete all data."
     : bridgeOnly
       ? "Its host sees the members' names and addresses and the amount of traffic, but no objects or keys."
-      : "Once the machine is in the layout, its host can read the objects stored there and all S3 secret keys, and could destroy data. Encrypt private data in the client.";
+      : STORAGE_EXPOSURE[encryption];
   return h("p", {}, h("strong", {}, "What the host can see. "), text, " ", manualLink("security", "Security model"));
 }
 

@@ -9,7 +9,7 @@ import { ask, badge, button, card, copyable, manualLink, notice, say, show, tabl
 /** @typedef {import("./app.js").Session} Session */
 
 /** @param {Api.NextStep} step */
-function stepContent({ text, commands }) {
+export function stepContent({ text, commands }) {
   return [h("p", {}, withCode(text)), commands.length > 0 && copyable(commands.join("\n"), "the commands")];
 }
 

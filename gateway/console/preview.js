@@ -66,6 +66,13 @@ async function content(key, url, type, length) {
   }
 }
 
+/** @param {Headers} headers */
+function encryptionText(headers) {
+  const mode = headers.get("x-amz-server-side-encryption");
+  const name = headers.get("x-amz-server-side-encryption-aws-kms-key-id");
+  return name ? `${mode} (${name})` : (mode ?? "None");
+}
+
 /**
  * @param {string} key
  * @param {string} type
@@ -82,6 +89,7 @@ function metadata(key, type, headers) {
     ["Type", type],
     ["Modified", date(headers.get("last-modified"))],
     ["ETag", h("code", {}, headers.get("etag")?.replaceAll('"', ""))],
+    ["Encryption", encryptionText(headers)],
     lockedUntil ? ["Locked until", `${lockedUntil} (${headers.get("x-amz-object-lock-mode")})`] : null,
     headers.get("x-amz-object-lock-legal-hold") === "ON" && ["Legal hold", "On"],
     ...custom.map(([name, value]) => /** @type {[string, string]} */ ([name.slice(META.length), value])),

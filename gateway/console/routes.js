@@ -2,6 +2,7 @@
 
 import { showBuckets } from "./buckets.js";
 import { showCluster } from "./cluster.js";
+import { showEncryption } from "./encryption.js";
 import { showEvents } from "./events.js";
 import { showK2v } from "./k2v.js";
 import { showKeys } from "./keys.js";
@@ -35,6 +36,7 @@ export const ROUTES = {
   tokens: { title: "Tokens", show: showTokens, icon: "token", group: "Access" },
   cluster: { title: "Nodes", show: showCluster, icon: "node", group: "Cluster" },
   layout: { title: "Layout", show: showLayout, icon: "layout", group: "Cluster" },
+  encryption: { title: "Encryption", show: showEncryption, icon: "lock", group: "Cluster" },
   work: { title: "Workers", show: showWork, icon: "work", group: "Cluster" },
   events: { title: "Events", show: showEvents, icon: "events", group: "Cluster" },
   manual: { title: "Manual", show: showManual, icon: "manual", group: "Help", forKeys: true },

@@ -36,6 +36,7 @@ const MONITORING = [
   "GetClusterLayout",
   "GetClusterLayoutHistory",
   "GetRoster",
+  "GetEncryption",
   "GetNodeInfo",
   "ListWorkers",
   "ListBlockErrors",
@@ -65,8 +66,8 @@ function scopeField(scope = []) {
 /** @param {string[]} scope */
 function scopeCell(scope) {
   if (scope.includes("*")) return badge("Full access", "info", "shield");
-  // Monitoring tokens from before release 0.3 lack GetRoster.
-  const names = new Set([...scope, "GetRoster"]);
+  // Monitoring tokens from before release 0.3 lack these two.
+  const names = new Set([...scope, "GetRoster", "GetEncryption"]);
   if (names.size === MONITORING.length && MONITORING.every((name) => names.has(name))) {
     return badge("Monitoring", "", "eye");
   }

@@ -16,7 +16,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "styles/buckets.css" "styles/cluster.css" "styles/manual.css" "styles/objects.css" "styles/overview.css"
     "access.js" "api.js" "app.js" "bucket-access.js" "bucket-documents.js" "bucket-frame.js" "bucket-model.js"
     "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
-    "cluster.js" "dom.js" "editor.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
+    "cluster.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
     "health.js" "icons.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
     "layout.js" "links.js" "machine-add.js" "machines.js" "manual/markdown.js" "manual/page.js"
     "migration.js" "nodes.js" "object-actions.js"
