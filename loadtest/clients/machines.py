@@ -37,6 +37,7 @@ class Machine:
     def __init__(self, directory: pathlib.Path) -> None:
         self.dir, self.name = directory, directory.name
         self.rpc_port, self.s3_port, self.admin_port, self.metrics_port = (free_port() for _ in range(4))
+        self.k2v_port: int | None = None
         self.recovery_key = directory.with_name(f"{self.name}.recovery-key")
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -118,16 +119,28 @@ class Machine:
                 assert process.poll() is None and time.monotonic() < end, self.log(daemon).read_text()[-3000:]
                 time.sleep(0.05)
 
-    def stop(self) -> None:
-        """Kills the daemons."""
-        while self.daemons:
-            _, process = self.daemons.popitem()
+    def stop(self, *daemons: str) -> None:
+        """Kills these daemons, or all."""
+        for daemon in daemons or list(reversed(self.daemons)):
+            process = self.daemons.pop(daemon)
             process.kill()
             process.wait()
 
-    def run(self, *words: Word) -> Result:
+    def serve_k2v(self) -> str:
+        """Returns the gateway's K2V address. The first call restarts the gateway with that port."""
+        if self.k2v_port is None:
+            self.k2v_port, config = free_port(), self.config("gateway")
+            config.write_text(f'{config.read_text()}\n[k2v_api]\napi_bind_addr = "127.0.0.1:{self.k2v_port}"\n')
+            self.stop("gateway")
+            self.start()
+        return f"http://127.0.0.1:{self.k2v_port}"
+
+    def connection(self) -> list[Word]:
+        return ["--admin-url", self.admin_url, "--admin-token-file", self.dir / "etc/hayloft/admin_token"]
+
+    def run(self, *words: Word, env: dict[str, str] | None = None) -> Result:
         """Runs a command against this machine's gateway."""
-        return hayloft("--admin-url", self.admin_url, "--admin-token-file", self.dir / "etc/hayloft/admin_token", *words)
+        return hayloft(*self.connection(), *words, env=env)
 
     def ctl(self, *words: Word) -> Any:
         return parsed(self.run("--json", *words))
@@ -145,3 +158,22 @@ class Machine:
             aws_secret_access_key=key["secretAccessKey"],
             config=Config(s3={"addressing_style": "path"}),
         )
+
+
+class Gateways:
+    """Machines with gateways and an access key, in the shape that `K2V` and `Load` expect of a `Cluster`."""
+
+    def __init__(self, *machines: Machine, key: dict[str, Any] | None = None) -> None:
+        self.machines = machines
+        self.info = {"k2v": {"endpoints": [machine.serve_k2v() for machine in machines]}}
+        self.key = key or machines[0].ctl("key", "create", "test", "--allow-create-bucket")
+        self.s3: dict[str, Any] = {
+            "endpoints": [machine.s3_url for machine in machines],
+            "region": "hayloft",
+            "bucket": "load",
+            "access_key": self.key["accessKeyId"],
+            "secret_key": self.key["secretAccessKey"],
+        }
+
+    def client(self, gateway: int = 0) -> Any:
+        return self.machines[gateway].s3(self.key)

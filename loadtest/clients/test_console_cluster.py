@@ -18,7 +18,7 @@ BOXES = "[...document.querySelectorAll('.zone, .rtt, .pin')].map(e => e.getBound
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    cluster = Cluster(tmp_path_factory.mktemp("console")).start()
+    cluster = Cluster(tmp_path_factory.mktemp("console"), encrypted=False).start()
     yield cluster
     cluster.stop()
 

@@ -79,7 +79,7 @@ def apply_layout(page: Page, copies: str) -> None:
 def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, new: NewMachine, closed_address: str) -> None:
     dialog = add(page, "lyon", ODD_ZONE)
     expect(dialog).to_contain_text("expires in 24 h")
-    expect(dialog).to_contain_text("its host can read the objects")
+    expect(dialog).to_contain_text("stores encrypted data and gets no key")
     expect(row(page, "lyon")).to_contain_text("Invited")
     check_page(page, "machine-invited")
     verb, token = command(dialog)
@@ -239,3 +239,17 @@ def test_machines_are_managed_without_a_quorum(page: Page, paris: Machine, new: 
     press(page, "Cancel")
     add(page, "nantes")
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("no connected node", timeout=SLOW)
+
+
+def test_the_encryption_page_follows_a_rotation_and_shows_rejected_rows(page: Page, paris: Machine) -> None:
+    page.get_by_role("link", name="Encryption", exact=True).click()
+    expect(page.get_by_text("Encrypted", exact=True)).to_be_visible()
+    rotate = command(page.locator("main"))
+    info = paris.ctl(*rotate, "--no-wait", "--recovery-key-file", paris.recovery_key)
+    expect(page.get_by_role("progressbar", name="Progress of Metadata")).to_be_visible(timeout=SLOW)
+    expect(page.locator(".facts")).to_contain_text("Key generation2")
+
+    rows = {"node": "ab" * 32, "name": "lyon", "count": 3, "lastRow": f"the row {ODD_ZONE}", "lastSecsAgo": 60}
+    page.route("**/api/GetEncryption", lambda route: route.fulfill(json=info | {"rejections": [rows]}))
+    expect(page.get_by_role("table", name="Rejected rows")).to_contain_text(ODD_ZONE, timeout=SLOW)
+    check_page(page, "encryption")

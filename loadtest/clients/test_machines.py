@@ -85,7 +85,7 @@ def names(machine: Machine, kind: str = "machines") -> list[str]:
 def test_an_invitation_is_shown_replaced_and_cancelled(paris: Machine, new: NewMachine) -> None:
     output = text(paris.run("invite", "lyon"))
     (first,) = re.findall(r"hayloft join (hl1-\S+)", output)
-    assert "expires at" in output and "nothing is encrypted" in output and paris.address in output
+    assert "expires at" in output and "gets no key" in output and paris.address in output
     second = paris.ctl("invite", "lyon", "--zone", "south", "--expires-in", "1h")
     assert len(second["replaces"]) == 1
     assert [(item["id"], item["zone"]) for item in paris.ctl("machines")["invitations"]] == [(second["id"], "south")]
@@ -261,6 +261,7 @@ def test_bridges_are_shown_and_the_only_one_is_kept(paris: Machine, new: NewMach
 
 
 def test_machines_are_invited_only_after_a_conversion(own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
+    own_cluster.encrypted = False
     cluster = own_cluster.start()
     admin = cluster.info["admin"]
     env = {"HAYLOFT_ADMIN_URL": admin["url"], "HAYLOFT_ADMIN_TOKEN": admin["token"]}

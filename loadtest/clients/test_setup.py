@@ -205,10 +205,13 @@ def test_nodes_find_a_recovered_machine_at_the_old_address(new: NewMachine) -> N
     spare.rpc_port = first.rpc_port
     recover: list[Word] = ["recover", "--recovery-key-file", first.recovery_key, "--json"]
     refused(hayloft(*recover, *spare.options()), "--peer", "--address")
-    parsed(hayloft(*recover, *spare.options(), "--address", first.address))
+    outcome = parsed(hayloft(*recover, *spare.options(), "--address", first.address))
+    assert outcome["encryption"] is None and outcome["nextCommands"][1].startswith("hayloft recover")
     spare.start()
     assert not parsed(hayloft("init", "--prefix", spare.dir, "--json"))["changed"], "a second first layout"
     wait_for(lambda: spare.nodes_up() == 3)
+    assert not spare.ctl("encryption")["hasKeys"]
+    wait_for(lambda: parsed(hayloft(*recover, "--prefix", spare.dir))["changed"])
     assert fetch(spare, key) == body
 
     # A surviving storage node gets a gateway beside it.
@@ -293,7 +296,7 @@ def test_a_closed_port_is_reported_and_a_bridge_offers_nothing(paris: Machine, n
     options = ["127.0.0.2" if word == "127.0.0.1" else word for word in behind.options()]
     said = hayloft("join", paris.invite("behind"), *options).stdout
     assert "No open port is needed" in said and f"forward TCP port {behind.rpc_port} to 127.0.0.2" in said
-    assert "Data is not encrypted" in said
+    assert "this machine has no key" in said
     assert settings(behind, "storage")["rpc_public_addr"] == f"127.0.0.2:{behind.rpc_port}"
 
     bridge, token = new("bridge"), paris.invite("bridge", "--bridge")
@@ -488,6 +491,7 @@ def test_the_service_user_can_use_its_files(new: NewMachine) -> None:
 
 
 def test_a_cluster_is_converted_under_load(own_cluster: Cluster, new: NewMachine, tmp_path: pathlib.Path) -> None:
+    own_cluster.encrypted = False
     cluster, key = own_cluster.start(), tmp_path / "recovery-key"
     gateways = cluster.processes("gateway")
     files = [pathlib.Path(cluster.info["config"][gateway["name"]]) for gateway in gateways]
