@@ -29,7 +29,8 @@ const CONTINUES: &str =
 const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes can read secrets and forge rights. So afterwards:\n\
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
     - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
-    - Delete old metadata snapshots and backups of the nodes. Their disks may keep traces of plaintext in free space.\n";
+    - Delete old metadata snapshots and backups of the nodes.\n\
+    - The nodes' metadata journals and free space can keep plaintext indefinitely. To be certain, wipe and refill one node at a time.\n";
 
 /// Options of `hayloft encrypt` and `hayloft rotate`.
 #[derive(Args, Debug)]
