@@ -159,6 +159,28 @@ pub fn place_of_row(table: TableId, row: &[u8]) -> Result<Hash, CodecError> {
     with_row!(table, R => Ok(place_of(&codec::decode::<R>(row)?.partition_key())))
 }
 
+/// Opens the rows of one reply.
+pub struct Opener<'a> {
+    keys: &'a Keys,
+    /// The rows that were taken out of a reply that is usable without them.
+    pub skipped: Vec<RejectedRow>,
+}
+
+impl<'a> Opener<'a> {
+    pub fn new(keys: &'a Keys) -> Self {
+        Self { keys, skipped: Vec::new() }
+    }
+
+    pub fn open(&self, requested: &Requested<'_>, row: &mut Vec<u8>) -> Result<(), RejectedRow> {
+        open_row(self.keys, requested, row)
+    }
+
+    /// Opens a row, or records it as skipped and returns false.
+    pub fn open_or_skip(&mut self, requested: &Requested<'_>, row: &mut Vec<u8>) -> bool {
+        self.open(requested, row).map_err(|rejected| self.skipped.push(rejected)).is_ok()
+    }
+}
+
 /// [`Sealable::generation`] of an encoded row.
 pub fn generation_of(table: TableId, row: &[u8]) -> Result<Option<Generation>, CodecError> {
     with_row!(table, R => Ok(codec::decode::<R>(row)?.generation()))

@@ -1,7 +1,9 @@
 //! Blocks. The bytes travel as the call's body: the block's envelope (`common::block`), as stored.
 
-use super::table::{RowBytes, WriteRows, WriteRowsReply};
-use super::{message, rows};
+use super::message;
+use super::table::{RowBytes, WriteRows, WriteRowsReply, seal_write};
+use hayloft_common::codec::CodecError;
+use hayloft_common::crypt::Keys;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -89,6 +91,10 @@ pub struct ReportBlock {
     pub block: Hash,
 }
 
+fn seal_whole(whole: &PutWhole, keys: &Keys) -> Result<Option<PutWhole>, CodecError> {
+    Ok(seal_write(&whole.write, keys)?.map(|write| PutWhole { put: whole.put.clone(), write }))
+}
+
 message!(PutBlock => (), 20, Bulk, epoch: true, from: Layout);
 message!(ReferBlocks => ReferBlocksReply, 21, Small, epoch: true, from: Gateways);
 message!(GetBlock => (), 22, Bulk, epoch: true, from: Layout);
@@ -96,4 +102,4 @@ message!(ReportBlock => (), 23, Small, epoch: true, from: Layout);
 message!(PassBlock => PassBlockReply, 24, Bulk, epoch: true, from: Gateways);
 message!(GetSlice => (), 25, Bulk, epoch: true, from: Gateways);
 message!(FindBlock => FoundBlock, 27, Small, epoch: true, from: Gateways);
-message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: rows::seal_whole);
+message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: seal_whole);

@@ -3,10 +3,15 @@
 //! A node refuses both phases unless they carry its layout epoch. An attempt whose phases ran at different epochs would count its quorums
 //! over different replica sets.
 
-use super::table::{ReadRow, RowBytes};
-use super::{message, rows};
+use super::message;
+use super::table::{ReadRow, RowBytes, one_row, seal_rows};
 use hayloft_common::cas::{AcceptReply, Lineage, Prepared, RowStamp, Wanted};
+use hayloft_common::codec::CodecError;
+use hayloft_common::crypt::Keys;
 use hayloft_common::layout::Partition;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::TableId;
+use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +75,40 @@ pub struct Promises {
     pub next: Option<serde_bytes::ByteBuf>,
 }
 
-message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout, seal: rows::seal_prepare, open: rows::open_prepare);
-message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout, seal: rows::seal_accept);
+fn seal_accept(accept: &AcceptRow, keys: &Keys) -> Result<Option<AcceptRow>, CodecError> {
+    let AcceptRow { ballot, base, lineage, rows } = accept;
+    Ok(Some(AcceptRow {
+        ballot: *ballot,
+        base: *base,
+        lineage: lineage.clone(),
+        rows: seal_rows(keys, rows)?,
+    }))
+}
+
+/// An `ETag` is a digest of the content, and storage nodes have none to compare it with.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all sealing functions")]
+fn seal_prepare(prepare: &PrepareRow, keys: &Keys) -> Result<Option<PrepareRow>, CodecError> {
+    let hides = matches!(prepare.wanted, Wanted::Etag(_)) && !keys.has_bug(PlantedBug::EtagInCondition);
+    Ok(hides.then(|| PrepareRow { wanted: Wanted::Something, ..prepare.clone() }))
+}
+
+fn open_prepare(
+    prepare: &PrepareRow,
+    reply: &mut PrepareRowReply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(&prepare.row), row))?;
+    // The gateway writes companion rows back, so it must not take any but versions in the same partition.
+    let versions =
+        Requested { partition_key: Some(&prepare.row.partition_key), ..Requested::table(TableId::Object) };
+    for companion in &mut reply.companion_rows {
+        companion.table = TableId::Object;
+        opener.open(&versions, &mut companion.bytes)?;
+    }
+    Ok(())
+}
+
+message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout, seal: seal_prepare, open: open_prepare);
+message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout, seal: seal_accept);
 message!(ReleasePromises => (), 12, Small, epoch: false, from: Layout);
 message!(ReadPromises => Promises, 13, Small, epoch: true, from: Layout);

@@ -8,10 +8,12 @@
 //! - [`WatchK2v`] says what a gateway waits for at a node, [`PollK2v`] waits. What fired is read again from a quorum: a
 //!   watch only wakes up.
 
-use super::{message, rows};
+use super::message;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, KeyRange, LogId, Marker};
 use hayloft_common::layout::Partition;
+use hayloft_common::schema::{K2vItemRow, TableId};
+use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -228,9 +230,38 @@ pub struct PollK2vReply {
     pub fired: Vec<u64>,
 }
 
+fn open_items(
+    read: &ReadK2vItems,
+    reply: &mut ReadK2vItemsReply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    let partition_key = K2vItemRow::partition_key_of(&read.bucket, &read.partition_key);
+    reply.rows.truncate(read.sort_keys.len());
+    for (sort_key, row) in read.sort_keys.iter().zip(&mut reply.rows) {
+        if let Some(row) = row {
+            opener.open(&Requested::row(TableId::K2vItem, &partition_key, sort_key.as_bytes()), row)?;
+        }
+    }
+    Ok(())
+}
+
+fn open_item_range(
+    read: &ReadK2vRange,
+    reply: &mut ReadK2vRangeReply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    let partition_key = K2vItemRow::partition_key_of(&read.bucket, &read.partition_key);
+    for entry in &mut reply.entries {
+        if let K2vEntryRow::Row(row) = &mut entry.row {
+            opener.open(&Requested::row(TableId::K2vItem, &partition_key, &entry.sort_key), row)?;
+        }
+    }
+    Ok(())
+}
+
 message!(InsertK2v => InsertK2vReply, 100, Small, epoch: true, from: Gateways);
-message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: rows::open_items);
-message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: rows::open_item_range);
+message!(ReadK2vItems => ReadK2vItemsReply, 101, Small, epoch: true, from: Gateways, open: open_items);
+message!(ReadK2vRange => ReadK2vRangeReply, 102, Small, epoch: true, from: Gateways, open: open_item_range);
 message!(ReadK2vIndex => ReadK2vIndexReply, 103, Small, epoch: true, from: Gateways);
 message!(ReadK2vTotals => ReadK2vTotalsReply, 104, Small, epoch: true, from: Gateways);
 message!(WatchK2v => WatchK2vReply, 105, Small, epoch: true, from: Gateways);

@@ -12,16 +12,13 @@ pub mod membership;
 mod newer;
 pub mod operate;
 pub mod reseal;
-mod rows;
 pub mod sync;
 pub mod table;
-
-pub use rows::Opener;
 
 use bytes::Bytes;
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::Keys;
-use hayloft_common::sealing::RejectedRow;
+use hayloft_common::sealing::{Opener, RejectedRow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +62,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Verifies and decrypts the rows of a reply.
+    /// Verifies and decrypts the rows of a reply. Each must be authentic, and be one that the request asked for.
     fn open(&self, _reply: &mut Self::Reply, _opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
         Ok(())
     }
@@ -132,7 +129,7 @@ macro_rules! message {
             $(fn open(
                 &self,
                 reply: &mut Self::Reply,
-                opener: &mut $crate::message::Opener<'_>,
+                opener: &mut hayloft_common::sealing::Opener<'_>,
             ) -> Result<(), hayloft_common::sealing::RejectedRow> {
                 $open(self, reply, opener)
             })?

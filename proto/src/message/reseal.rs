@@ -1,10 +1,10 @@
 //! The scan by which a gateway finds what a conversion or a rotation has yet to change (`common/docs/encryption.md`).
 
+use super::message;
 use super::table::RowBytes;
-use super::{Opener, message};
 use hayloft_common::crypt::Generation;
 use hayloft_common::schema::TableId;
-use hayloft_common::sealing::{RejectedRow, Requested};
+use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use serde::{Deserialize, Serialize};
 
 /// Which rows a scan reports.

@@ -1,7 +1,10 @@
 //! Rows: write, read, list, count.
 
-use super::{message, rows};
-use hayloft_common::schema::TableId;
+use super::message;
+use hayloft_common::codec::CodecError;
+use hayloft_common::crypt::{Keys, Rejection};
+use hayloft_common::schema::{TableId, control_partition_key, sort_key};
+use hayloft_common::sealing::{End, Opener, RejectedRow, Requested, seal_row};
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
@@ -144,8 +147,62 @@ pub struct ReadCounters {
     pub partition_key: Vec<u8>,
 }
 
-message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout, seal: rows::seal_write);
-message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: rows::open_read);
-message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: rows::open_range);
-message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: rows::open_list);
+pub(super) fn seal_rows(keys: &Keys, rows: &[RowBytes]) -> Result<Vec<RowBytes>, CodecError> {
+    let seal =
+        |row: &RowBytes| Ok(RowBytes { table: row.table, bytes: seal_row(keys, row.table, &row.bytes)? });
+    rows.iter().map(seal).collect()
+}
+
+pub(super) fn seal_write(write: &WriteRows, keys: &Keys) -> Result<Option<WriteRows>, CodecError> {
+    Ok(Some(WriteRows { mode: write.mode, rows: seal_rows(keys, &write.rows)? }))
+}
+
+pub(super) fn one_row(read: &ReadRow) -> Requested<'_> {
+    Requested::row(read.table, &read.partition_key, &read.sort_key)
+}
+
+fn open_read(read: &ReadRow, reply: &mut ReadRowReply, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
+    reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(read), row))
+}
+
+/// A list of keys, buckets or tokens leaves out a rejected row, which grants nothing. Failing instead would let one forged row hide
+/// all others for good. A list of data is never shortened, because clients delete what they do not find in it.
+fn open_range(
+    read: &ReadRange,
+    reply: &mut ReadRangeReply,
+    opener: &mut Opener<'_>,
+) -> Result<(), RejectedRow> {
+    let to = read.to.as_ref().map_or(End::Unbounded, |to| End::Before(to));
+    let partition_key = Some(&read.partition_key[..]);
+    let requested = Requested { table: read.table, partition_key, from: &read.from, to, with_detail: false };
+    if read.partition_key == control_partition_key(read.table) {
+        reply.rows.retain_mut(|row| opener.open_or_skip(&requested, row));
+        return Ok(());
+    }
+    reply.rows.iter_mut().try_for_each(|row| opener.open(&requested, row))
+}
+
+fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
+    let open_under = |prefix: &str, row: &mut Vec<u8>| {
+        let from = sort_key::prefix(prefix.as_bytes());
+        let end = sort_key::after_prefix(&from);
+        let (partition_key, to) =
+            (Some(&list.partition_key[..]), end.as_deref().map_or(End::Unbounded, End::Before));
+        opener.open(&Requested { table: list.table, partition_key, from: &from, to, with_detail: false }, row)
+    };
+    reply.entries.iter_mut().try_for_each(|entry| match entry {
+        ListEntry::Row(row) => open_under(&list.prefix, row),
+        ListEntry::Prefix { prefix, witness } if prefix.starts_with(&list.prefix) => {
+            open_under(prefix, witness)
+        }
+        ListEntry::Prefix { .. } => {
+            Err(RejectedRow { table: list.table, name: list.prefix.clone(), reason: Rejection::Misplaced })
+        }
+    })
+}
+
+message!(WriteRows => WriteRowsReply, 1, Small, epoch: true, from: Layout, seal: seal_write);
+message!(ReadRow => ReadRowReply, 2, Small, epoch: true, from: Layout, open: open_read);
+message!(ReadRange => ReadRangeReply, 3, Small, epoch: true, from: Layout, open: open_range);
+message!(ListKeys => ListKeysReply, 4, Small, epoch: true, from: Gateways, open: open_list);
 message!(ReadCounters => IndexCounters, 5, Small, epoch: true, from: Gateways);
