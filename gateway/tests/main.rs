@@ -5,6 +5,7 @@
 
 mod domain_conditional;
 mod domain_control;
+mod domain_convert;
 mod domain_encryption;
 mod domain_lifecycle;
 mod domain_list;

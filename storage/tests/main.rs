@@ -28,6 +28,7 @@ mod k2v_tables;
 mod layout_driver;
 mod nodes_stay_equal;
 mod nodes_support;
+mod reseal;
 mod sync_rows;
 mod tables_list;
 mod tables_order;

@@ -19,6 +19,7 @@ use crate::workers::repair::pull;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::{Row, TableId};
@@ -41,6 +42,13 @@ const PARALLEL: usize = 8;
 const MAX_WAITING: usize = 50_000;
 /// A partition that could not be seen to is tried again so much later, twice as long each time.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
+
+/// Whether the tombstones of a table are never collected. Gateways authenticate these deletions, and without them any one node could
+/// bring back the authentic row that was deleted.
+pub fn is_permanent(table: TableId, keys: KeyState) -> bool {
+    keys.is_encrypted()
+        && matches!(table, TableId::Key | TableId::AdminToken | TableId::Bucket | TableId::Settings)
+}
 
 /// See the module's head.
 pub struct Tombstones {
@@ -319,10 +327,7 @@ async fn look_up(
                 idle.push(queued);
                 continue;
             };
-            // Without the authenticated deletion, any one node could bring back the authentic row that it replaced.
-            let is_signed =
-                matches!(table, TableId::Key | TableId::AdminToken | TableId::Bucket | TableId::Settings);
-            if is_signed && node.control.cluster.key_state().is_encrypted() {
+            if is_permanent(table, node.control.cluster.key_state()) {
                 idle.push(queued);
                 continue;
             }

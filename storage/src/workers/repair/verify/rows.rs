@@ -8,6 +8,7 @@ use crate::tables::reaction::{Counts, React};
 use crate::tables::stored::{self, Stored};
 use crate::tables::{TablesError, counters, k2v, key, with_row};
 use crate::workers::WorkerError;
+use crate::workers::gc::tombstones::is_permanent;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
@@ -41,6 +42,7 @@ pub(super) struct Page {
     pub(super) partition: Partition,
     pub(super) claims: Vec<Claim>,
     pub(super) rows: u64,
+    /// Those that wait for garbage collection.
     pub(super) tombstones: u64,
     /// Rows that cannot be read.
     pub(super) damaged: Vec<String>,
@@ -57,7 +59,11 @@ pub(super) async fn page(
     let page = node.blocking(move |node| {
         Ok(with_row!(table, R => read_page::<R>(&*node.rows.engine.snapshot(), partition, from))?)
     });
-    Ok(page.await?)
+    let mut page = page.await?;
+    if is_permanent(table, node.control.cluster.key_state()) {
+        page.tombstones = 0;
+    }
+    Ok(page)
 }
 
 fn read_page<R: React>(

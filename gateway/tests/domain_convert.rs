@@ -1,0 +1,226 @@
+//! Encrypting the blocks of existing versions: clients see no change, concurrent writes win, and only the plain blocks are released.
+
+use crate::domain_support::{bucket, gateway, noise, put, read};
+use crate::domain_versions::keep;
+use crate::replicas::Replicas;
+use hayloft_common::schema::setting::{Tag, TagSet, VersioningStatus};
+use hayloft_common::schema::{BlockOwner, Lock, ObjectMetadata, ObjectVersion, Slot};
+use hayloft_gateway::domain::{
+    Bucket, Conversion, Deletion, DomainError, Gateway, PurgedVersion, VersionName,
+};
+use std::sync::Arc;
+
+/// Where the plain version is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Unversioned,
+    /// The `null` version, which the next put moves to a row of its own.
+    CurrentNull,
+    NoncurrentNull,
+    Current,
+    Noncurrent,
+}
+
+const PLACES: [Place; 5] =
+    [Place::Unversioned, Place::CurrentNull, Place::NoncurrentNull, Place::Current, Place::Noncurrent];
+
+/// A cluster that was encrypted after `data` was put.
+struct Converting {
+    store: Arc<Replicas>,
+    client: Arc<Gateway>,
+    converter: Arc<Gateway>,
+    bucket: Arc<Bucket>,
+    data: Vec<u8>,
+    name: VersionName,
+}
+
+impl Converting {
+    async fn new(place: Place, len: usize, seed: u64) -> Self {
+        let store = Arc::new(Replicas::new(3, seed));
+        let (client, converter, bucket, data) =
+            (gateway(&store), gateway(&store), bucket(1), noise(len, seed));
+        if matches!(place, Place::Current | Place::Noncurrent) {
+            keep(&client, &bucket, VersioningStatus::Enabled).await;
+        }
+        let name = put(&client, &bucket, "k", &data).await.unwrap().version;
+        if matches!(place, Place::CurrentNull | Place::NoncurrentNull) {
+            keep(&client, &bucket, VersioningStatus::Enabled).await;
+        }
+        if matches!(place, Place::NoncurrentNull | Place::Noncurrent) {
+            put(&client, &bucket, "k", b"newer").await.unwrap();
+        }
+        store.set_encrypted(true);
+        Self { store, client, converter, bucket, data, name }
+    }
+
+    /// Converts every row that may hold the version, and returns how many needed it.
+    async fn convert(&self) -> Result<usize, DomainError> {
+        let kept = match self.name {
+            VersionName::Null => Slot::KEPT_NULL,
+            VersionName::Kept(id) => id.slot().unwrap(),
+        };
+        let mut converted = 0;
+        for slot in [kept, Slot::Null] {
+            let conversion = self.converter.objects.encrypt_blocks(self.bucket.id(), 0, "k", slot).await?;
+            converted += usize::from(conversion == Conversion::Encrypted);
+        }
+        Ok(converted)
+    }
+
+    async fn version(&self) -> ObjectVersion {
+        self.client.objects.head_version(&self.bucket, "k", Some(self.name), None).await.unwrap().version
+    }
+
+    async fn read(&self) -> Result<Vec<u8>, DomainError> {
+        let open = self.client.objects.open_version(&self.bucket, "k", self.name, None).await?;
+        read(open.read(0..u64::MAX)).await
+    }
+
+    async fn change(&self, change: impl Fn(&mut ObjectMetadata) + Send + Sync) -> Result<(), DomainError> {
+        let change = |metadata: &mut ObjectMetadata| {
+            change(metadata);
+            Ok(())
+        };
+        self.client.objects.update_metadata(&self.bucket, "k", Some(self.name), change).await.map(drop)
+    }
+
+    async fn delete(&self) -> Result<(), DomainError> {
+        let deletion = Deletion { key: "k".into(), version: Some(self.name), ..Deletion::default() };
+        self.client.objects.remove(&self.bucket, deletion).await.map(drop)
+    }
+
+    fn holds_plaintext(&self) -> bool {
+        self.store.any_block_contains(&self.data[..32])
+    }
+}
+
+fn tags() -> TagSet {
+    TagSet { tags: vec![Tag { key: "team".into(), value: "web".into() }] }
+}
+
+async fn yield_times(times: u64) {
+    for _ in 0..times {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn a_locked_version_keeps_everything_but_its_blocks() {
+    // The longer one needs manifest rows.
+    for (place, len) in PLACES.into_iter().flat_map(|place| [(place, 3000), (place, 70_000)]) {
+        let case = Converting::new(place, len, 1).await;
+        case.change(|metadata| metadata.set_lock(Lock { legal_hold: Some(true), retention: None }))
+            .await
+            .unwrap();
+        let before = case.version().await;
+        assert!(case.holds_plaintext());
+        assert_eq!((case.convert().await.unwrap(), case.convert().await.unwrap()), (1, 0), "{place:?}");
+        case.store.collect();
+        assert!(!case.holds_plaintext(), "{place:?}");
+        case.store.give_up_uncommitted();
+        case.store.collect();
+        assert_eq!(case.read().await.unwrap(), case.data, "{place:?}");
+        let mut after = case.version().await;
+        assert_ne!(after.extension.blocks_id.take(), None);
+        after.detail.as_mut().unwrap().data = before.detail.as_ref().unwrap().data.clone();
+        assert_eq!(after, before, "{place:?}");
+    }
+}
+
+#[tokio::test]
+async fn deleting_a_converted_version_releases_its_blocks() {
+    for place in PLACES {
+        let case = Converting::new(place, 70_000, 2).await;
+        case.convert().await.unwrap();
+        case.delete().await.unwrap();
+        case.store.collect();
+        assert_eq!(case.store.blocks(), 0, "{place:?}");
+    }
+}
+
+#[tokio::test]
+async fn concurrent_puts_deletes_and_tag_changes_are_not_lost() {
+    let mut checked = 0;
+    for (place, seed) in PLACES.into_iter().flat_map(|place| (0..120).map(move |seed| (place, seed))) {
+        let case = Converting::new(place, 3000, seed).await;
+        let (action, delay, is_late) = (seed % 3, seed / 3 % 10, seed >= 30);
+        (0..3).for_each(|node| case.store.set_stale(node, if is_late { 130 } else { 0 }));
+        let newer = noise(2500, seed + 1000);
+        let client = async {
+            yield_times(delay).await;
+            match action {
+                0 => put(&case.client, &case.bucket, "k", &newer).await.map(drop),
+                1 => case.delete().await,
+                _ => case.change(|metadata| metadata.set_tags(&tags())).await,
+            }
+        };
+        let converter = async {
+            yield_times(3).await;
+            case.convert().await
+        };
+        // The conversion may fail, as when the blocks' manifest is deleted under it. It is repeated below.
+        let (acted, _) = tokio::join!(client, converter);
+        if acted.is_err() {
+            continue;
+        }
+        checked += 1;
+        case.convert().await.unwrap();
+        case.store.give_up_uncommitted();
+        case.store.collect();
+        let what = format!("{place:?}, seed {seed}");
+        assert!(is_late || !case.holds_plaintext(), "{what}");
+        match action {
+            0 if place == Place::Unversioned => assert_eq!(case.read().await.unwrap(), newer, "{what}"),
+            1 => assert!(matches!(case.read().await, Err(DomainError::NoSuchVersion { .. })), "{what}"),
+            _ => {
+                assert_eq!(case.read().await.unwrap(), case.data, "{what}");
+                let detail = case.version().await.detail.unwrap();
+                assert!(!detail.data.has_plain_blocks(), "{what}");
+                assert_eq!(detail.metadata.tags() == tags(), action == 2, "{what}");
+            }
+        }
+    }
+    assert!(checked > 500, "only {checked} client operations succeeded");
+}
+
+#[tokio::test]
+async fn a_conversion_that_reached_one_replica_loses_nothing() {
+    for (place, seed) in [Place::Unversioned, Place::Noncurrent]
+        .into_iter()
+        .flat_map(|place| (0..20).map(move |seed| (place, seed)))
+    {
+        let case = Converting::new(place, 3000, seed).await;
+        case.store.set_torn(255);
+        let _ = case.convert().await;
+        case.store.set_torn(0);
+        case.change(|metadata| metadata.set_tags(&tags())).await.unwrap();
+        case.convert().await.unwrap();
+        case.store.give_up_uncommitted();
+        case.store.collect();
+        assert_eq!(case.read().await.unwrap(), case.data, "{place:?}, seed {seed}");
+        assert_eq!(case.store.referring_versions(), 1, "{place:?}, seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn a_version_with_a_lost_block_is_left_as_it_is() {
+    let case = Converting::new(Place::Unversioned, 3000, 3).await;
+    let before = case.version().await;
+    (0..3).for_each(|node| case.store.spoil_blocks(node, true));
+    assert!(matches!(case.convert().await, Err(DomainError::Damaged { .. })));
+    assert_eq!(case.version().await, before);
+}
+
+#[tokio::test]
+async fn purging_a_plain_block_spares_the_converted_version() {
+    for place in [Place::Unversioned, Place::Noncurrent] {
+        let case = Converting::new(place, 3000, 4).await;
+        case.convert().await.unwrap();
+        let (version, bucket, objects) = (case.version().await, case.bucket.id(), &case.client.objects);
+        let plain = BlockOwner::Object { bucket, shard: 0, key: "k".into() };
+        assert_eq!(objects.purge_version(version.id, &plain).await.unwrap(), PurgedVersion::Gone);
+        let owner = BlockOwner::Converted { bucket, shard: 0, key: "k".into(), version: version.id };
+        assert_eq!(objects.purge_version(version.blocks_id(), &owner).await.unwrap(), PurgedVersion::Object);
+        assert!(matches!(case.read().await, Err(DomainError::NoSuchVersion { .. })), "{place:?}");
+    }
+}
