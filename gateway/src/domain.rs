@@ -24,7 +24,6 @@ pub use crate::items::error::ItemError;
 pub use crate::items::types::*;
 pub use crate::objects::Objects;
 pub use crate::objects::convert::Conversion;
-pub use crate::objects::encryption::{EncryptionStatus, RequestedEncryption};
 pub use crate::objects::get::OpenObject;
 pub use crate::objects::parts::USUAL_CHECKSUM;
 pub use crate::objects::purge::PurgedVersion;

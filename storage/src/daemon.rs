@@ -231,8 +231,7 @@ pub async fn start_wrapped(
     let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
-    let service = wrap(service);
-    let mut server = server::serve(env.clone(), listener, local, secure.clone(), member, service, parts.rpc);
+    let mut server = server::serve(env.clone(), listener, local, secure, member, wrap(service), parts.rpc);
     server.add_listener(pool.listen_at_bridges());
     if let Some(addr) = parts.rpc_public_addr {
         // Before gossip starts, so that the cluster does not learn of a node that is refused.

@@ -233,7 +233,7 @@ pub(super) fn one_line(status: &EncryptionStatus) -> String {
     };
     let lacks_keys = (!status.has_keys).then(|| "this gateway has NO KEYS".to_owned());
     let parts = [state].into_iter().chain(status.progress.as_ref().map(show_progress)).chain(lacks_keys);
-    shown(&parts.collect::<Vec<_>>().join("; "))
+    shown(&parts.collect::<Vec<_>>().join("; ")).into_owned()
 }
 
 fn show(info: &EncryptionInfo) -> String {
