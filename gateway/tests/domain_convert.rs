@@ -3,11 +3,14 @@
 use crate::domain_support::{bucket, gateway, noise, put, read};
 use crate::domain_versions::keep;
 use crate::replicas::Replicas;
+use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::{Tag, TagSet, VersioningStatus};
 use hayloft_common::schema::{BlockOwner, Lock, ObjectMetadata, ObjectVersion, Slot};
 use hayloft_gateway::domain::{
     Bucket, Conversion, Deletion, DomainError, Gateway, PurgedVersion, VersionName,
 };
+use hayloft_gateway::store::{Store as _, row_bytes};
+use hayloft_proto::message::table::WriteMode;
 use std::sync::Arc;
 
 /// Where the plain version is.
@@ -217,6 +220,9 @@ async fn purging_a_plain_block_spares_the_converted_version() {
         let case = Converting::new(place, 3000, 4).await;
         case.convert().await.unwrap();
         let (version, bucket, objects) = (case.version().await, case.bucket.id(), &case.client.objects);
+        // A purge looks the bucket up.
+        let row = row_bytes(&case.bucket.row);
+        case.store.write_rows(Hash::default(), WriteMode::Merge, vec![row]).await.unwrap();
         let plain = BlockOwner::Object { bucket, shard: 0, key: "k".into() };
         assert_eq!(objects.purge_version(version.id, &plain).await.unwrap(), PurgedVersion::Gone);
         let owner = BlockOwner::Converted { bucket, shard: 0, key: "k".into(), version: version.id };

@@ -7,16 +7,20 @@ use crate::domain_support::*;
 use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
+use hayloft_common::codec;
 use hayloft_common::crypt::CustomerKey;
+use hayloft_common::hash::Hash;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::VersioningStatus;
-use hayloft_common::schema::{Encryption, ObjectMetadata};
+use hayloft_common::schema::{Encryption, ManifestRow, ObjectMetadata, TableId};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, DomainError, Gateway,
     IdempotencyToken, NamedPart, ObjectHead, PartDone, Precondition, PutDone, PutObject, RequestedEncryption,
     Restore, UploadRef, VersionName,
 };
 use hayloft_gateway::limits::DomainConfig;
+use hayloft_gateway::store::{Store as _, row_bytes};
+use hayloft_proto::message::table::{ReadRow, WriteMode};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -446,4 +450,31 @@ async fn encryption_adds_no_call_to_any_operation() {
         calls.push(world.store.calls());
     }
     assert!(calls.iter().all(|of_mode| *of_mode == calls[0]), "{calls:?}");
+}
+
+/// A host that gives its own object the version id of another one can answer with that one's authentic block list.
+#[tokio::test(start_paused = true)]
+async fn the_block_list_of_another_object_is_not_read() {
+    for own_is_encrypted in [true, false] {
+        let World { store, gateway, bucket } = World::new(own_is_encrypted, 1000);
+        put(&gateway, &bucket, "own", &noise(70_000, 1)).await.unwrap();
+        store.set_encrypted(true);
+        put(&gateway, &bucket, "secret", &noise(80_000, 2)).await.unwrap();
+        let own = gateway.objects.head(&bucket, "own", None).await.unwrap();
+        let secret = gateway.objects.head(&bucket, "secret", None).await.unwrap();
+        let partition_key = secret.version.id.0.to_vec();
+        let ask = ReadRow { table: TableId::Manifest, partition_key, sort_key: vec![0; 4] };
+        let found = store.read_row(ask).await.unwrap().all.into_iter().flatten().next().unwrap();
+        // The longer list wins the merge.
+        let row = ManifestRow { version: own.version.id, ..codec::decode(&found).unwrap() };
+        store.write_rows(Hash::default(), WriteMode::Merge, vec![row_bytes(&row)]).await.unwrap();
+
+        let open = gateway.objects.open(&bucket, "own", None).await.unwrap();
+        let read = open.read(60_000..70_000).next().await.unwrap();
+        let (key, encryption) = ("copy".to_owned(), RequestedEncryption::default());
+        let copy = CopyObject { bucket: bucket.clone(), key, metadata: None, checksum: None, encryption };
+        for error in [read.unwrap_err(), gateway.objects.copy(&own, copy).await.unwrap_err()] {
+            assert!(error.to_string().contains("belongs to another object"), "{error}");
+        }
+    }
 }

@@ -233,7 +233,7 @@ fn block_lists_in_rows_of_their_own_go_with_their_version() {
         let entry = |plain: &&[u8]| BlockEntry { hash: Hash::of(plain), len: plain.len() as u32, key: None };
         let blocks: Vec<_> = plain.iter().map(entry).collect();
         let chunk_offsets = (0..10).map(|chunk| chunk * 70).collect();
-        let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec() };
+        let data = ObjectData::Manifest { chunk_offsets, first: blocks[..1].to_vec(), digests: Vec::new() };
         cluster.put(&[object_of("k", 10, version(1), 700, data)]).await;
         write(1, &blocks).await;
         cluster.put_blocks(version(1), &owner("k"), &plain).await;

@@ -117,7 +117,13 @@ pub enum ObjectData {
     Blocks(Vec<BlockEntry>),
     /// In the blocks of the manifest rows 0, 1, … of this version. Entry `i` is the offset in the object
     /// of the first byte of row `i`; `first` repeats the first blocks, so that reading can start at once.
-    Manifest { chunk_offsets: Vec<u64>, first: Vec<BlockEntry> },
+    Manifest {
+        chunk_offsets: Vec<u64>,
+        first: Vec<BlockEntry>,
+        /// The [`ManifestRow::digest`] of each row, if the blocks are encrypted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        digests: Vec<Hash>,
+    },
     /// In the row itself, as the ciphertext of one block. Used with a customer's key.
     InlineBlock {
         entry: BlockEntry,
@@ -304,6 +310,14 @@ pub struct ManifestRow {
     /// In a stored row of an encrypted cluster: the keys of the blocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
+}
+
+impl ManifestRow {
+    /// Binds a row's blocks to their object, if they have keys. The version id alone cannot: that of a kept version is made from stamps,
+    /// which a storage node can influence, so its host could give an object of its own the id of somebody else's.
+    pub fn digest(blocks: &[BlockEntry]) -> Option<Hash> {
+        blocks.iter().any(|block| block.key.is_some()).then(|| Hash::of(&codec::msgpack(&[], &blocks)))
+    }
 }
 
 impl Format for ManifestRow {

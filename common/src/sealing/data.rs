@@ -37,9 +37,11 @@ fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
     let data = match &detail.data {
         ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => ObjectData::Inline(Vec::new()),
         ObjectData::Blocks(blocks) => ObjectData::Blocks(without_keys(blocks)),
-        ObjectData::Manifest { chunk_offsets, first } => {
-            ObjectData::Manifest { chunk_offsets: chunk_offsets.clone(), first: without_keys(first) }
-        }
+        ObjectData::Manifest { chunk_offsets, first, .. } => ObjectData::Manifest {
+            chunk_offsets: chunk_offsets.clone(),
+            first: without_keys(first),
+            digests: Vec::new(),
+        },
     };
     ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }
 }
@@ -150,7 +152,7 @@ impl Sealable for PartRow {
     }
 }
 
-/// The version id binds a manifest to its object, whose own row authenticates that id.
+/// Readers of an object also compare [`ManifestRow::digest`].
 fn manifest_context(row: &ManifestRow) -> Vec<u8> {
     context::<ManifestRow>("blocks", &(row.version, row.chunk, &row.blocks))
 }

@@ -20,9 +20,10 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::env::TaskHandle;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MANIFEST_CHUNK;
-use hayloft_common::schema::{BlockEntry, ObjectData};
+use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
 use hayloft_common::slice;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -125,6 +126,7 @@ struct Plan {
     /// The next manifest row to read, and how many there are.
     chunk: u32,
     chunks: u32,
+    digests: Vec<Hash>,
     range: Range<u64>,
 }
 
@@ -194,18 +196,20 @@ impl Plan {
     fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
         // An empty range has no piece, not an empty one.
         let range = if range.is_empty() { 0..0 } else { range };
+        let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
         let plan = |blocks: &[BlockEntry], at, chunk, chunks| Self {
             version,
             blocks: blocks.iter().copied().collect(),
             at,
             chunk,
             chunks,
+            digests: digests.to_vec(),
             range: range.clone(),
         };
         match data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => plan(&[], 0, 0, 0),
             ObjectData::Blocks(blocks) => plan(blocks, 0, 0, 0),
-            ObjectData::Manifest { chunk_offsets, first } => {
+            ObjectData::Manifest { chunk_offsets, first, .. } => {
                 let chunks = chunk_offsets.len() as u32;
                 let covered: u64 = first.iter().map(|b| u64::from(b.len)).sum();
                 // The copy of the first blocks serves while the range begins in it; else the right row is read.
@@ -247,7 +251,8 @@ impl Plan {
                     detail: format!("the block list of version {} is truncated", self.version),
                 });
             }
-            let mut blocks = VecDeque::from(blocks.read_manifest(self.version, self.chunk).await?);
+            let mut blocks =
+                VecDeque::from(blocks.read_object_manifest(self.version, self.chunk, &self.digests).await?);
             if self.chunk == 0 {
                 // `first` repeats the beginning of row 0: go on behind what of it was used.
                 let mut skip = self.at;
@@ -384,13 +389,13 @@ pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
             start
         })
         .collect();
-    ObjectData::Manifest { chunk_offsets, first: blocks[..FIRST].to_vec() }
+    let digests = blocks.chunks(MANIFEST_CHUNK).filter_map(ManifestRow::digest).collect();
+    ObjectData::Manifest { chunk_offsets, first: blocks[..FIRST].to_vec(), digests }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hayloft_common::hash::Hash;
     use proptest::prelude::*;
 
     fn entry(i: u8, len: u32) -> BlockEntry {

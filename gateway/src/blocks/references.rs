@@ -117,11 +117,7 @@ impl Blocks {
     }
 
     /// One manifest row's blocks. 1 R.
-    pub(crate) async fn read_manifest(
-        &self,
-        version: VersionId,
-        chunk: u32,
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    async fn read_manifest(&self, version: VersionId, chunk: u32) -> Result<Vec<BlockEntry>, DomainError> {
         let row: Option<ManifestRow> =
             self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
         match row {
@@ -132,8 +128,23 @@ impl Blocks {
         }
     }
 
-    /// All blocks that stand in `chunks` manifest rows.
-    pub(crate) async fn read_manifests(
+    /// One manifest row of an object, verified against the `digests` in the object's row. 1 R.
+    pub(crate) async fn read_object_manifest(
+        &self,
+        version: VersionId,
+        chunk: u32,
+        digests: &[Hash],
+    ) -> Result<Vec<BlockEntry>, DomainError> {
+        let blocks = self.read_manifest(version, chunk).await?;
+        if ManifestRow::digest(&blocks).as_ref() != digests.get(chunk as usize) {
+            let detail = format!("block list {chunk} of version {version} belongs to another object");
+            return Err(DomainError::Damaged { detail });
+        }
+        Ok(blocks)
+    }
+
+    /// All blocks in the `chunks` manifest rows of a part. Its id is random, so no other block list can have it.
+    pub(crate) async fn read_part_manifests(
         &self,
         version: VersionId,
         chunks: u32,

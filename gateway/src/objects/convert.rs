@@ -133,7 +133,7 @@ impl Objects {
 
     /// Whether a part was uploaded before the cluster was encrypted.
     pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> Result<bool, DomainError> {
-        let listed: Vec<BlockEntry> = self.blocks.read_manifests(part.id, part.manifest_chunks).await?;
+        let listed: Vec<BlockEntry> = self.blocks.read_part_manifests(part.id, part.manifest_chunks).await?;
         Ok(part.blocks.iter().chain(&listed).any(|block| block.key.is_none()))
     }
 

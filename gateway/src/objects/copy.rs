@@ -20,6 +20,7 @@ use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
 use crate::blocks::rewrite::Destination;
 use crate::error::DomainError;
+use crate::rows::all;
 use crate::rows::precondition::Condition;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
@@ -177,16 +178,15 @@ impl Objects {
         source: &ObjectHead,
         data: &ObjectData,
     ) -> Result<Vec<BlockEntry>, DomainError> {
-        let all = match data {
-            ObjectData::Manifest { chunk_offsets, .. } => {
-                return self
-                    .blocks
-                    .read_manifests(source.version.blocks_id(), chunk_offsets.len() as u32)
-                    .await;
+        let whole = match data {
+            ObjectData::Manifest { chunk_offsets, digests, .. } => {
+                let read =
+                    |chunk| self.blocks.read_object_manifest(source.version.blocks_id(), chunk, digests);
+                return Ok(all((0..chunk_offsets.len() as u32).map(read).collect()).await?.concat());
             }
             data => pieces(&self.blocks, source.version.blocks_id(), data, 0..source.version.size).await?,
         };
-        Ok(all.into_iter().map(|piece| piece.entry).collect())
+        Ok(whole.into_iter().map(|piece| piece.entry).collect())
     }
 
     pub(crate) fn read_source(

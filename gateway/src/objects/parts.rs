@@ -344,7 +344,7 @@ impl Objects {
         if part.manifest_chunks == 0 {
             return Ok(part.blocks.clone());
         }
-        self.blocks.read_manifests(part.id, part.manifest_chunks).await
+        self.blocks.read_part_manifests(part.id, part.manifest_chunks).await
     }
 }
 

@@ -177,7 +177,7 @@ impl Requested {
         match &status.mode {
             Some(Encryption::Customer(check)) => {
                 set(CUSTOMER[0], AES256);
-                if let Some(sent) = self.customer.as_ref().filter(|sent| sent.key.matches(&check)) {
+                if let Some(sent) = self.customer.as_ref().filter(|sent| sent.key.matches(check)) {
                     set(CUSTOMER[2], &sent.md5);
                 }
             }

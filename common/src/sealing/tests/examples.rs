@@ -93,8 +93,15 @@ impl Example for ObjectRow {
     fn states() -> Vec<Self> {
         let inline = object(1, SIZE, ObjectData::Inline(MARK.into()));
         let tombstone = Self { state: ObjectState::Tombstone, ..inline.clone() };
-        let mut converted =
-            object(4, SIZE, ObjectData::Manifest { chunk_offsets: vec![0], first: vec![entry(3)] });
+        let mut converted = object(
+            4,
+            SIZE,
+            ObjectData::Manifest {
+                chunk_offsets: vec![0],
+                first: vec![entry(3)],
+                digests: ManifestRow::digest(&[entry(3)]).into_iter().collect(),
+            },
+        );
         version_mut(&mut converted).extension.blocks_id = Some(VersionId([5; 16]));
         let block = block(4);
         let masked =

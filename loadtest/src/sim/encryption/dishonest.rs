@@ -206,7 +206,7 @@ pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) 
             }
             Err(_) if phase == Phase::Faults => {}
             Err(failure) => {
-                world.fault(format!("gateway {gateway}: the probe {probe:?} fails at rest: {failure}"))
+                world.fault(format!("gateway {gateway}: the probe {probe:?} fails at rest: {failure}"));
             }
         }
     }

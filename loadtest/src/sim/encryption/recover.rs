@@ -24,7 +24,7 @@ pub(super) async fn replace_gateways(site: &Site) {
         world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
         match recovered_roster(world, host) {
             Ok(roster) => {
-                world.roster_disk(host).install(&SavedRoster { roster, addresses: Addresses::new() })
+                world.roster_disk(host).install(&SavedRoster { roster, addresses: Addresses::new() });
             }
             Err(error) => return world.fault(format!("E3: no gateway can be recovered: {error:#}")),
         }
