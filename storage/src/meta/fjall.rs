@@ -311,6 +311,10 @@ impl Engine for FjallEngine {
         })
     }
 
+    fn replace_journal(&self) -> Result<(), MetaError> {
+        upkeep::replace_journal(&self.spaces, |batch| self.commit(batch, true))
+    }
+
     fn tidy(&self) -> Result<(), MetaError> {
         self.release_files()?;
         if self.journal_bytes() <= 2 * self.journal_bytes {

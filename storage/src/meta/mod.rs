@@ -35,6 +35,9 @@ pub use space::Space;
 use bytes::Bytes;
 use std::sync::Arc;
 
+/// The bytes that [`Engine::replace_journal`] writes.
+pub const JOURNAL_PADDING: u64 = 64 << 20;
+
 /// What a scan calls for each entry in turn; it says how to go on.
 pub type Visitor<'a> = dyn FnMut(&Bytes, &Bytes) -> Step + 'a;
 
@@ -69,6 +72,12 @@ pub trait Engine: View + 'static {
     /// Gives back the space of what was overwritten and removed in a keyspace. Takes long; reads and writes go on meanwhile. An
     /// engine that keeps no such things has nothing to do.
     fn compact(&self, _space: Space) -> Result<(), MetaError> {
+        Ok(())
+    }
+
+    /// Starts a new journal and deletes the earlier ones, which hold the overwritten rows that no compaction reaches. It temporarily
+    /// needs [`JOURNAL_PADDING`] of disk space.
+    fn replace_journal(&self) -> Result<(), MetaError> {
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use super::error::engine_error;
 use super::files::{FILE_BYTES, HeldFiles};
-use crate::meta::{Batch, MetaError, Space};
+use crate::meta::{Batch, JOURNAL_PADDING, MetaError, Space};
 use fjall::{AbstractTree as _, Database, Keyspace};
 use std::time::Duration;
 
@@ -19,6 +19,10 @@ const LET_BE: u64 = 16;
 const FEW_TABLES: usize = 4;
 /// Rather than more, longer ones are written.
 const MOST_TABLES: u64 = 1024;
+
+/// The journal is padded with removals of a key of this length, in batches that are short enough not to delay other writes.
+const PADDING_KEY: usize = 32 << 10;
+const PADDING_BATCH: usize = 4 << 20;
 
 /// The values that a keyspace keeps apart from its tree, in bytes.
 #[derive(Clone, Copy)]
@@ -58,6 +62,27 @@ pub(super) fn write_out(spaces: &[Keyspace]) -> Result<(), MetaError> {
         keyspace.rotate_memtable().map_err(|e| engine_error("a flush", e))?;
     }
     Ok(())
+}
+
+/// fjall starts a new journal only at a flush that finds more than 64 MB in the current one, and deletes the old one after all
+/// keyspaces were flushed. The padding is removals of one key, which are not compressed, and of which a flush keeps only one.
+pub(super) fn replace_journal(
+    spaces: &[Keyspace],
+    commit: impl Fn(Batch) -> Result<(), MetaError>,
+) -> Result<(), MetaError> {
+    let flush = || {
+        write_out(spaces)?;
+        wait(|| spaces.iter().all(|keyspace| keyspace.sealed_memtable_count() == 0));
+        Ok::<_, MetaError>(())
+    };
+    for _ in 0..JOURNAL_PADDING / PADDING_BATCH as u64 {
+        let mut batch = Batch::new();
+        (0..PADDING_BATCH / PADDING_KEY).for_each(|_| batch.delete(Space::Detail, vec![0; PADDING_KEY]));
+        commit(batch)?;
+        flush()?;
+    }
+    commit(marks(&Space::ALL))?;
+    flush()
 }
 
 /// Gives back the space of what was removed and overwritten in a keyspace. `release` follows each round, and deletes what it replaced.

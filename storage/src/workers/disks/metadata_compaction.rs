@@ -2,9 +2,10 @@
 //!
 //! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and
 //! reclaims only part of the overwritten data. This worker therefore fully compacts a keyspace that has much of either, once no more
-//! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces.
+//! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the
+//! journal, in which a quiet node would keep rows from before a conversion for ever.
 
-use crate::meta::{MetaError, SpaceStats};
+use crate::meta::{JOURNAL_PADDING, MetaError, SpaceStats};
 use crate::node::Node;
 use crate::workers::gc::tombstones;
 use crate::workers::layout::partition_drop;
@@ -47,6 +48,15 @@ impl Worker for MetadataCompaction {
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = waiting(tombstones::NAME) + waiting(partition_drop::NAME) > 0;
         let is_asked = background.compaction_asked.swap(false, Ordering::Relaxed);
+        if is_asked && node.control.cluster.key_state().is_encrypted() {
+            if !node.rows.metadata_space.has_free_space(2 * JOURNAL_PADDING) {
+                return Err(WorkerError::Other(
+                    "metadata_dir has too little free space to replace its journal; free some space".into(),
+                ));
+            }
+            let engine = node.rows.engine.clone();
+            blocking(node, move || engine.replace_journal()).await?;
+        }
         let spaces = node.rows.engine.stats().spaces;
         for stats in spaces.into_iter().filter(|stats| is_asked || is_worth_it(stats, is_removing)) {
             // All of it is written anew before the old files go.
