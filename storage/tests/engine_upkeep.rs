@@ -7,6 +7,7 @@ use hayloft_common::schema::TableId;
 use hayloft_storage::meta::fjall::{Config, FjallEngine};
 use hayloft_storage::meta::{Batch, Engine, Identity, Space, SpaceStats, View as _};
 use hayloft_storage::workers::disks::metadata_compaction::is_worth_it;
+use std::io::Read as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -62,6 +63,45 @@ fn journals_go_though_nothing_is_left_of_what_they_hold() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert!(journals() <= 256 << 20, "{} bytes", journals());
+}
+
+fn is_in_files(dir: &std::path::Path, text: &[u8]) -> bool {
+    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
+        if path.is_dir() {
+            return is_in_files(&path, text);
+        }
+        // A journal is preallocated, and the rows are at its start.
+        let mut start = Vec::new();
+        std::fs::File::open(path).is_ok_and(|file| file.take(1 << 20).read_to_end(&mut start).is_ok())
+            && start.windows(text.len()).any(|window| window == text)
+    })
+}
+
+#[test]
+fn overwritten_rows_leave_the_disk_with_the_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, places) = (open(&dir), [(ROWS, 100), (Space::Detail, 100), (Space::Detail, 3000)]);
+    let write = |seed: u64| {
+        let mut batch = Batch::new();
+        for (space, len) in places {
+            batch.put(space, vec![5, len as u8], value(seed, len));
+        }
+        engine.commit(batch, true).unwrap();
+    };
+    write(1);
+    write(2);
+    assert!(is_in_files(dir.path(), &value(1, 32)));
+    engine.replace_journal().unwrap();
+    for space in [ROWS, Space::Detail] {
+        engine.compact(space).unwrap();
+    }
+    assert!(!is_in_files(dir.path(), &value(1, 32)));
+    assert!(of(&engine, Space::Detail).1 < 1 << 20, "the padding is gone");
+    drop(engine);
+    let engine = open(&dir);
+    for (space, len) in places {
+        assert_eq!(engine.get(space, &[5, len as u8]).unwrap().unwrap(), value(2, len));
+    }
 }
 
 fn bytes_of_files(dir: &std::path::Path) -> u64 {

@@ -20,7 +20,7 @@ const FEW_TABLES: usize = 4;
 /// Rather than more, longer ones are written.
 const MOST_TABLES: u64 = 1024;
 
-/// The journal is padded with removals of a key of this length, in batches that are short enough not to delay other writes.
+/// The journal is padded with removals of keys of this length, in batches that are short enough not to delay other writes.
 const PADDING_KEY: usize = 32 << 10;
 const PADDING_BATCH: usize = 4 << 20;
 
@@ -65,7 +65,7 @@ pub(super) fn write_out(spaces: &[Keyspace]) -> Result<(), MetaError> {
 }
 
 /// fjall starts a new journal only at a flush that finds more than 64 MB in the current one, and deletes the old one after all
-/// keyspaces were flushed. The padding is removals of one key, which are not compressed, and of which a flush keeps only one.
+/// keyspaces were flushed. The padding is removals of long keys, because the journal compresses values. The next compaction drops them.
 pub(super) fn replace_journal(
     spaces: &[Keyspace],
     commit: impl Fn(Batch) -> Result<(), MetaError>,
@@ -77,7 +77,10 @@ pub(super) fn replace_journal(
     };
     for _ in 0..JOURNAL_PADDING / PADDING_BATCH as u64 {
         let mut batch = Batch::new();
-        (0..PADDING_BATCH / PADDING_KEY).for_each(|_| batch.delete(Space::Detail, vec![0; PADDING_KEY]));
+        for number in 0..PADDING_BATCH / PADDING_KEY {
+            // No table has the number 0, with which the key of a detail begins.
+            batch.delete(Space::Detail, [&[0; PADDING_KEY][..], &number.to_be_bytes()].concat());
+        }
         commit(batch)?;
         flush()?;
     }
