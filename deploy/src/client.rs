@@ -38,6 +38,10 @@ pub enum ClientError {
         "this command needs an admin token, and none was found ({reason}). Run it as root on the gateway's machine, or set --admin-token-file or HAYLOFT_ADMIN_TOKEN"
     )]
     NoToken { reason: String },
+    #[error(
+        "the gateway at {url} has no endpoint {endpoint}, because it runs an older release than this command: upgrade it"
+    )]
+    OldGateway { url: String, endpoint: &'static str },
     #[error("{message} ({code})")]
     Refused { status: StatusCode, code: String, message: String },
     #[error("{url} answered {status} with a response that is not from the admin API: is it the right port?")]
@@ -168,6 +172,10 @@ impl Client {
                 None => ClientError::Forbidden { message: error.message },
             });
         }
+        // Released gateways have no error code for this.
+        if error.message == format!("there is no endpoint {}", endpoint.path()) {
+            return Err(ClientError::OldGateway { url: self.url().to_owned(), endpoint: endpoint.name() });
+        }
         Err(ClientError::Refused { status, code: error.code, message: error.message })
     }
 
@@ -237,6 +245,10 @@ mod tests {
         let (client, serve) = one_answer("404 Not Found", "<html>").await;
         let (answer, _) = tokio::join!(client.get(Endpoint::GetBucketInfo, &[]), serve);
         assert!(answer.unwrap_err().to_string().contains("is it the right port?"));
+        let body = body.replace("no bucket is named x", "there is no endpoint /v2/GetEncryption");
+        let (client, serve) = one_answer("400 Bad Request", &body).await;
+        let (answer, _) = tokio::join!(client.get(Endpoint::GetEncryption, &[]), serve);
+        assert!(matches!(answer.unwrap_err(), ClientError::OldGateway { .. }));
     }
 
     #[tokio::test]

@@ -204,13 +204,27 @@ def test_nodes_find_a_recovered_machine_at_the_old_address(new: NewMachine) -> N
     spare = new("spare")
     spare.rpc_port = first.rpc_port
     recover: list[Word] = ["recover", "--recovery-key-file", first.recovery_key, "--json"]
+    stranger, mistaken = new("stranger"), new("mistaken")
+    parsed(hayloft(*stranger.init_command(), "--json"))
+    wrong: list[Word] = ["recover", "--recovery-key-file", stranger.recovery_key, *mistaken.options()]
+    assert "key is unchecked" in hayloft(*wrong, "--address", mistaken.address).stdout
+    assert "--peer is ignored" in hayloft(*wrong, "--peer", lyon.address).stderr
+    refused(hayloft(*recover, *mistaken.options()), "which no node has accepted", " mv ")
+    in_variable = {"HAYLOFT_RECOVERY_KEY": first.recovery_key.read_text()}
+    refused(hayloft("recover", *mistaken.options(), env=in_variable), "which no node has accepted")
+    mistaken.start()
+    status = mistaken.run("status").stdout
+    assert "wrong recovery key" in status and not re.search("Encryption:|rpc_secret|hayloft init", status), status
+    refused(mistaken.run("encryption"), "is unknown")
+    mistaken.stop()
+
     refused(hayloft(*recover, *spare.options()), "--peer", "--address")
     outcome = parsed(hayloft(*recover, *spare.options(), "--address", first.address))
     assert outcome["encryption"] is None and outcome["nextCommands"][1].startswith("hayloft recover")
     spare.start()
     assert not parsed(hayloft("init", "--prefix", spare.dir, "--json"))["changed"], "a second first layout"
     wait_for(lambda: spare.nodes_up() == 3)
-    assert not spare.ctl("encryption")["hasKeys"]
+    wait_for(lambda: "NO KEYS" in spare.run("encryption").stdout)
     wait_for(lambda: parsed(hayloft(*recover, "--prefix", spare.dir))["changed"])
     assert fetch(spare, key) == body
 

@@ -9,6 +9,7 @@ use super::machine::Machine;
 use super::network::DEFAULT_RPC_PORT;
 use super::options::RecoverOptions;
 use super::outcome::Outcome;
+use super::paths::Kind;
 use super::{local_api, names, new_key, services, survivors};
 use crate::ctl::table::quoted;
 use crate::ctl::{Connection, Signer};
@@ -40,16 +41,28 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         let (cluster, advice) = (roster.authority().cluster, machine.start_over());
         anyhow::bail!("this machine is set up for cluster {cluster}, not for that of --cluster-id. {advice}");
     }
-    if let Some((roster, file)) = machine.roster.as_ref().zip(options.recovery_key_file.as_deref())
+    let file = options.recovery_key_file.as_deref();
+    if let Some(roster) = &machine.roster
         && machine.gateway.config.is_some()
-        && file.exists()
+        && new_key::is_supplied(file)
     {
         // Without a peer, an earlier run could not notice a wrong key.
-        new_key::check(&recovery_key::read(Some(file))?, roster.authority())
-            .map_err(|error| anyhow::anyhow!("{error}. {}", machine.start_over()))?;
+        new_key::check(&recovery_key::read(file)?, roster.authority()).map_err(|error| {
+            let unchecked = "this machine was recovered with a different recovery key, which no node has accepted and may be wrong";
+            let cause = if is_from_nodes(roster) { error.to_string() } else { unchecked.to_owned() };
+            anyhow::anyhow!("{cause}. {}", machine.start_over())
+        })?;
     }
     let peers: Vec<String> =
         options.peer.iter().map(|peer| peer.with_default_port(DEFAULT_RPC_PORT)).collect();
+    if let Some(config) = &machine.gateway.config
+        && peers.iter().any(|peer| config.storage_peers.iter().all(|known| known.addr != *peer))
+    {
+        installer.outcome.warn(format!(
+            "--peer is ignored, because the gateway is set up already: change `storage_peers` in {}, and restart the gateway",
+            machine.paths.config(Kind::Gateway).display()
+        ));
+    }
     let is_new = machine.gateway.config.is_none();
     if is_new {
         enrol(options, &mut installer, &peers).await?;
@@ -145,6 +158,11 @@ async fn share_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> a
     Ok(())
 }
 
+/// Whether a node has added to the one entry that this command signs.
+fn is_from_nodes(roster: &Roster) -> bool {
+    roster.is_secret_retired() || roster.entries().len() > 1
+}
+
 fn lacks_key(machine: &Machine) -> bool {
     machine.roster.as_ref().zip(machine.gateway.key.as_ref()).is_some_and(|(roster, gateway)| {
         roster.key_state().is_encrypted() && roster.ring_for(&gateway.signing_key()).is_none()
@@ -153,9 +171,7 @@ fn lacks_key(machine: &Machine) -> bool {
 
 /// Says what the nodes have told of the encryption. False if none has answered yet.
 fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
-    let Some(roster) =
-        machine.roster.as_ref().filter(|roster| roster.is_secret_retired() || roster.entries().len() > 1)
-    else {
+    let Some(roster) = machine.roster.as_ref().filter(|roster| is_from_nodes(roster)) else {
         outcome.encryption = None;
         return false;
     };
@@ -199,7 +215,8 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
     );
     if !is_known {
         outcome.next(
-            "No node has answered yet. If the cluster is encrypted, the gateway serves no data until you then repeat this command:",
+            "No node has answered yet, so the recovery key is unchecked. If the cluster is encrypted, the gateway serves \
+             no data until you then repeat this command:",
             &[machine.command("recover")],
         );
     }
