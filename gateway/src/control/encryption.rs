@@ -21,6 +21,11 @@ impl Control {
         if is_by_disks || self.rows.store.is_encrypted() { Ok(()) } else { Err(NotEncrypted(algorithm)) }
     }
 
+    /// False while this gateway waits for the cluster's keys, and can serve nothing.
+    pub fn has_keys(&self) -> bool {
+        self.rows.store.has_keys()
+    }
+
     /// Whether the operator has declared that all disks are encrypted.
     pub fn disks_are_encrypted(&self) -> bool {
         self.disks_are_encrypted

@@ -215,6 +215,11 @@ pub(super) fn upload_error(error: DomainError) -> S3Error {
     S3Error::new(Code::InvalidRequest, text)
 }
 
+/// Most clients show only an error's message, so that names the header too.
+fn must_be(header: &str, value: &str, expected: &str) -> S3Error {
+    S3Error::argument(header, value, format!("The header {header} must be {expected}."))
+}
+
 fn method(headers: &HeaderMap) -> S3Result<Option<DefaultEncryption>> {
     let key_id = text_of(headers, KMS_KEY)?;
     let Some(name) = text_of(headers, METHOD)? else {
@@ -237,13 +242,16 @@ fn context(headers: &HeaderMap) -> S3Result<Option<String>> {
     if text.len() <= MAX_CONTEXT && BASE64.decode(text).is_ok_and(is_object) {
         return Ok(Some(text.to_owned()));
     }
-    let text = format!("Expecting a JSON object of strings in base64, at most {MAX_CONTEXT} characters.");
-    Err(S3Error::argument(CONTEXT, "", text))
+    Err(must_be(
+        CONTEXT,
+        "",
+        &format!("a JSON object of strings in base64, at most {MAX_CONTEXT} characters"),
+    ))
 }
 
 fn bucket_key(headers: &HeaderMap) -> S3Result<Option<bool>> {
     let Some(text) = text_of(headers, BUCKET_KEY)? else { return Ok(None) };
-    let invalid = |_| S3Error::argument(BUCKET_KEY, text, "Expecting true or false.");
+    let invalid = |_| must_be(BUCKET_KEY, text, "true or false");
     text.to_ascii_lowercase().parse().map(Some).map_err(invalid)
 }
 
@@ -263,11 +271,11 @@ fn sent_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<SentKey>>
     }
     let key = text_of(headers, key_header)?.and_then(|key| BASE64.decode(key).ok());
     let Some(key) = key.and_then(|key| <[u8; 32]>::try_from(key).ok()) else {
-        return Err(S3Error::argument(key_header, "", "Expecting a 256-bit key in base64."));
+        return Err(must_be(key_header, "", "a 256-bit key in base64"));
     };
     let md5 = BASE64.encode(Md5::digest(key));
     if text_of(headers, md5_header)? != Some(md5.as_str()) {
-        return Err(S3Error::argument(md5_header, "", "Expecting the MD5 digest of the key in base64."));
+        return Err(must_be(md5_header, "", "the MD5 digest of the key in base64"));
     }
     Ok(Some(SentKey { key: CustomerKey::new(key), md5 }))
 }

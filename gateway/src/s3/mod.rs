@@ -105,6 +105,10 @@ impl Api for S3 {
         if target.level() == Level::Object && target.bucket.is_empty() {
             return Err(S3Error::new(Code::InvalidBucketName, "The specified bucket is not valid."));
         }
+        if !self.gateway.control.has_keys() {
+            let text = "This gateway has not received the cluster's encryption keys yet. Please try again.";
+            return Err(S3Error::new(Code::ServiceUnavailable, text));
+        }
         Ok(Asked { row, target, headers })
     }
 

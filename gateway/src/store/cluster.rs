@@ -271,6 +271,10 @@ impl Store for ClusterStore {
         self.cluster.key_state().is_encrypted()
     }
 
+    fn has_keys(&self) -> bool {
+        self.cluster.keys().is_ok()
+    }
+
     fn accepts_plaintext(&self) -> bool {
         self.cluster.key_state().oldest == PLAINTEXT
     }

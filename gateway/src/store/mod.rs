@@ -171,6 +171,11 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// False while a gateway of an encrypted cluster waits for the keys.
+    fn has_keys(&self) -> bool {
+        true
+    }
+
     /// Whether some rows may be stored in plaintext: the cluster is not encrypted, or its conversion is unfinished.
     fn accepts_plaintext(&self) -> bool {
         !self.is_encrypted()
