@@ -23,7 +23,7 @@ const STATES = {
   on: {
     label: "Encrypted",
     tone: "good",
-    text: "Storage nodes see names, sizes and times, but no contents and no secrets.",
+    text: "Storage nodes receive names, sizes and times, but no contents and no secrets.",
   },
   rotating: {
     label: "Rotating keys",
@@ -124,7 +124,7 @@ export async function showEncryption(place) {
       info.progress && progressCard(info.progress),
       info.skipped > 0 && skippedNotice(info),
       info.rejections.length > 0 && rejectionsCard(info.rejections),
-      commandCard(info),
+      info.state !== "converting" && commandCard(info),
     );
   };
   await draw();

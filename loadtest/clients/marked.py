@@ -1,6 +1,7 @@
 """Data whose secrets are random markers, so that a search of a node's files shows whether it stores plaintext."""
 
 import base64
+import contextlib
 import hashlib
 import json
 import os
@@ -99,6 +100,8 @@ class Marked:
             files += [*machine.dir.rglob("*"), machine.log("storage"), machine.log("gateway")]
         found = set[str]()
         for file in filter(pathlib.Path.is_file, files):
-            content = file.read_bytes()
-            found |= {name for name, forms in self.markers.items() if any(form in content for form in forms)}
+            # A running node deletes files.
+            with contextlib.suppress(FileNotFoundError):
+                content = file.read_bytes()
+                found |= {name for name, forms in self.markers.items() if any(form in content for form in forms)}
         return found

@@ -8,6 +8,9 @@ import shutil
 import signal
 import subprocess
 import tarfile
+import time
+import urllib.error
+import urllib.request
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -120,12 +123,16 @@ def test_a_gateway_gets_the_keys_and_its_removal_rotates_them(new: NewMachine) -
     assert lyon.ctl("encryption")["gatewaysWithoutKey"] == ["lyon"]
     assert "has not received the cluster's keys" in text(lyon.run("status"))
     refused(lyon.run("health"), "503")
+    with pytest.raises(urllib.error.HTTPError) as refusal:
+        urllib.request.urlopen(f"{lyon.s3_url}/marked/inline", timeout=30)
+    assert refusal.value.code == 503 and b"encryption keys" in refusal.value.read()
     paris.start()
     wait_for(lambda: lyon.ctl("encryption")["hasKeys"])
     marked.check(Gateways(lyon, key=gateways.key))
 
     blocks = contents(paris.dir / "var/lib/hayloft/data")
     assert paris.ctl("remove", "lyon", "--yes", *key)["newGeneration"] == 2
+    wait_for(lambda: "refuse this gateway, because it was removed" in lyon.run("health").stdout)
     refused(paris.run("rotate", *key), "--yes")
     assert "continue in the background" in interrupted(paris, "rotate", "--yes", *key)
     assert generations(paris) == ("rotating", 1, 3)
@@ -135,6 +142,7 @@ def test_a_gateway_gets_the_keys_and_its_removal_rotates_them(new: NewMachine) -
     marked.check(gateways)
     assert contents(paris.dir / "var/lib/hayloft/data") == blocks
     assert "rotate the keys to generation 2" in text(paris.run("events"))
+    wait_for(lambda: "encrypted under key generation 3" in text(paris.run("events")))
 
     assert paris.ctl("encrypt")["generation"] == 3, "nothing to do, so it needs neither a key nor --yes"
     assert paris.ctl("rotate", "--readmit", "--yes", "--no-wait", *key)["oldestGeneration"] == 1
@@ -204,6 +212,42 @@ def test_a_cluster_is_encrypted_under_load_and_with_crashes(new: NewMachine) -> 
     for machine in [paris, lyon, nantes]:
         machine.stop()
     assert marked.found_on(paris, lyon, nantes) == set()
+
+
+def test_a_conversion_leaves_no_plaintext_after_a_compaction(new: NewMachine) -> None:
+    paris, marked = new("paris"), Marked()
+    paris.init(*CAPACITY, "--no-encryption")
+    delays = "".join(f'{name} = "1s"\n' for name in ["drop_delay", "block_grace", "tombstone_delay", "tombstone_settle"])
+    paris.config("storage").write_text(f"{paris.config('storage').read_text()}\n[workers]\n{delays}")
+    paris.stop()
+    paris.start()
+    gateways = Gateways(paris)
+    marked.write(gateways)
+    s3 = gateways.client()
+    (upload,) = s3.list_multipart_uploads(Bucket="marked")["Uploads"]
+
+    paris.ctl("encrypt", "--yes", "--no-wait", "--recovery-key-file", paris.recovery_key)
+    paris.stop("gateway")
+    paris.start()
+    named = f'{upload["UploadId"]} in bucket marked, key "unfinished"'
+    wait_for(lambda: named in text(paris.run("encryption")), CHANGE_TIMEOUT)
+    marked.check(gateways)
+    s3.abort_multipart_upload(Bucket="marked", Key="unfinished", UploadId=upload["UploadId"])
+    assert "are erasing it" in text(paris.run("encryption", "--wait"))
+    assert "are erasing it" in text(paris.run("status"))
+    assert "encrypt the cluster" in text(paris.run("events")), "the event survives the gateway's crash"
+    assert "All objects are encrypted" in text(paris.run("events"))
+
+    def is_erased() -> bool:
+        # Repeated, because a compaction misses the blocks that are released after it.
+        paris.ctl("repair", "compact")
+        time.sleep(10)
+        return not marked.found_on(paris)
+
+    wait_for(is_erased, CHANGE_TIMEOUT)
+    assert s3.get_object(Bucket="marked", Key="random")["Body"].read() == marked.objects["random"]
+    paris.stop()
+    assert marked.found_on(paris) == set()
 
 
 def test_data_of_release_0_2_is_encrypted(tmp_path: pathlib.Path) -> None:

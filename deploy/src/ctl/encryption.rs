@@ -30,7 +30,8 @@ const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
     - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
     - Delete old metadata snapshots and backups of the nodes.\n\
-    - The nodes' metadata journals and free space can keep plaintext indefinitely. To be certain, wipe and refill one node at a time.\n";
+    - The nodes erase their plaintext about 30 minutes after the conversion. Remnants can stay in free space, and in the metadata\n  \
+    of large nodes. To be certain, wipe and refill one node at a time.\n";
 
 /// Options of `hayloft encrypt` and `hayloft rotate`.
 #[derive(Args, Debug)]
@@ -244,7 +245,9 @@ fn show(info: &EncryptionInfo) -> String {
         EncryptionState::Converting => {
             "New data is encrypted. Storage nodes still hold plaintext. To wait: hayloft encryption --wait"
         }
-        EncryptionState::On => "Storage nodes see names, sizes and times, but no contents and no secrets.",
+        EncryptionState::On => {
+            "Storage nodes receive names, sizes and times, but no contents and no secrets."
+        }
         EncryptionState::Rotating => {
             "New data uses the new key. Earlier keys are accepted until all metadata is re-encrypted. To wait: hayloft encryption --wait"
         }

@@ -61,7 +61,7 @@ pub(super) enum What {
     Counters,
     /// Rebalance blocks across the node's disks
     Rebalance,
-    /// Compact pack files to reclaim the space of deleted blocks
+    /// Reclaim the space of deleted blocks and rows. In an encrypted cluster, also replace the metadata journal, which writes 64 MB
     Compact,
     /// Read and verify every block
     Scrub,

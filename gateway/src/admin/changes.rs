@@ -126,7 +126,9 @@ impl Admin {
             return None;
         }
         let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
-        if body["dryRun"] == true {
+        let roster = body["roster"].as_str().unwrap_or_default();
+        // `hayloft init --existing --finish` imports the known roster to learn which nodes have it.
+        if body["dryRun"] == true || endpoint == Endpoint::ImportRoster && self.has_roster(roster) {
             return None;
         }
         let sentence = if let Some(sentence) = self.credential_change(endpoint, call, &body).await {

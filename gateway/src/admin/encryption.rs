@@ -67,15 +67,20 @@ fn check_key_order(before: Option<&Roster>, after: &Roster) -> Result<(), AdminE
 }
 
 impl Admin {
-    pub(super) async fn encryption_info(&self, call: &Call) -> EncryptionInfo {
+    pub(super) async fn encryption_info(&self, call: &Call) -> Result<EncryptionInfo, AdminError> {
         if call.query.get("recheck") == Some("true") {
             self.monitor.recheck_encryption();
         }
         // Another gateway may have changed the keys. If no node answers, what is known is still worth showing.
         self.membership.round().await;
         let facts = self.monitor.facts();
+        if facts.is_recovering {
+            return Err(AdminError::unavailable(
+                "the state of encryption is unknown, because no surviving node has accepted this recovered machine: see `hayloft status`",
+            ));
+        }
         let roster = self.membership.cluster().pool().trust().roster();
-        EncryptionInfo {
+        Ok(EncryptionInfo {
             status: encryption_status(&facts),
             rejections: rejected_rows(&facts),
             warnings: encryption_notes(&facts),
@@ -88,7 +93,7 @@ impl Admin {
             skipped_examples: facts.encryption.progress.skipped.examples,
             gateways_without_key: facts.encryption.gateways_without_key,
             removed_gateways_with_key: facts.encryption.removed_gateways_with_key,
-        }
+        })
     }
 
     fn encryption_prerequisites(&self, roster: Option<&Roster>) -> Vec<NextStep> {

@@ -2,13 +2,16 @@
 
 use super::{Admin, AdminError, Call};
 use hayloft_common::layout::Phase;
-use hayloft_proto::admin::{EventKind, EventList};
+use hayloft_proto::admin::{Endpoint, EventKind, EventList};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Most events in one answer.
 const MOST: usize = 1000;
 /// Consecutive polls in which a problem must be present, or absent, before it is logged, because connections flap.
 const CONFIRMING_POLLS: u32 = 3;
+/// How long the answer to a change of the roster waits for its event to be stored.
+const STORE_WAIT: Duration = Duration::from_secs(2);
 
 /// What a gateway has seen so far.
 #[derive(Default)]
@@ -81,6 +84,16 @@ impl Watched {
 }
 
 impl Admin {
+    /// A change of the roster is stored at once, because it cannot be undone and a restart of the gateway often follows.
+    pub(super) async fn log_change(&self, endpoint: Endpoint, call: &Call, what: String) {
+        let (events, items) = (&self.gateway.events, &self.gateway.items);
+        events.changed(&call.holder.name(), what);
+        if matches!(endpoint, Endpoint::ImportRoster | Endpoint::RemoveMachine) {
+            // An event that is not stored now stays queued.
+            let _ = tokio::time::timeout(STORE_WAIT, Box::pin(events.write(items))).await;
+        }
+    }
+
     pub(super) async fn list_events(&self, call: &Call) -> Result<EventList, AdminError> {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
         let limit: usize = limit.map_err(|_| AdminError::bad("`limit` must be a number"))?;

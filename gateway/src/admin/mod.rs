@@ -306,7 +306,7 @@ impl Admin {
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
         if let Some(what) = change.and_then(|what| self.with_outcome(what, &call, &response)) {
-            self.gateway.events.changed(&call.holder.name(), what);
+            self.log_change(endpoint, &call, what).await;
         }
         if only_known {
             strict::leave_out_ours(endpoint, &mut response);
@@ -328,7 +328,7 @@ impl Admin {
             Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
             Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
             Endpoint::RemoveMachine => json(&self.remove_machine(call.json()?).await?),
-            Endpoint::GetEncryption => json(&self.encryption_info(call).await),
+            Endpoint::GetEncryption => json(&self.encryption_info(call).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),

@@ -15,8 +15,8 @@ use crate::store::row_bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartVersion, Row as _, Slot, TableId,
-    index_partition_key, place_of,
+    BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _, Slot,
+    TableId, UploadRow, index_partition_key, place_of,
 };
 use hayloft_common::sealing::place_of_row;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -135,6 +135,13 @@ impl Objects {
     pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> Result<bool, DomainError> {
         let listed: Vec<BlockEntry> = self.blocks.read_part_manifests(part.id, part.manifest_chunks).await?;
         Ok(part.blocks.iter().chain(&listed).any(|block| block.key.is_none()))
+    }
+
+    /// Whether a part's upload has been neither completed nor aborted.
+    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> Result<bool, DomainError> {
+        let sort_key = UploadRow::sort_key_of(&part.key, &part.upload);
+        let upload: Option<UploadRow> = self.rows.read(part.partition_key(), sort_key).await?;
+        Ok(upload.is_some_and(|upload| upload.is_live()))
     }
 
     /// Merges rows of any tables that were read at `asked` into their replicas, which seals them under the newest key.

@@ -5,6 +5,7 @@ use crate::domain::Gateway;
 use crate::lifecycle::Answered;
 use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::env::Env;
+use hayloft_proto::admin::EventKind;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::roster::{Entry, Roster, Statement};
 use parking_lot::Mutex;
@@ -51,6 +52,10 @@ pub(super) struct Job<'a> {
 impl Job<'_> {
     pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
         change(&mut self.progress.lock());
+    }
+
+    pub(super) fn log_event(&self, what: String) {
+        self.gateway.events.seen(EventKind::News, what);
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -4,7 +4,7 @@
 //! blocks of a conversion are done. Each stage has its own record, so a rotation does not erase that.
 
 use super::job::Job;
-use super::progress::{Progress, Stage};
+use super::progress::{Progress, Stage, Wait};
 use super::worker::{Next, Worker};
 use crate::domain::{DomainError, Lease, LeaseRecord};
 use hayloft_common::crypt::Generation;
@@ -96,6 +96,12 @@ impl Holder<'_> {
         let (job, env) = (self.job, self.job.env);
         let (mut last, mut changed_at, mut is_asked) = (None, env.now(), false);
         loop {
+            // A new gateway learns the layout only after its start.
+            if job.cluster.layout().is_empty() {
+                job.update(|progress| progress.waiting = vec![Wait::LayoutChange]);
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
             let lease = match self.other().await {
                 Ok(Some(lease)) => lease,
                 Err(error) if error.is_retryable() => {

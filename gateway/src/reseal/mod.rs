@@ -112,6 +112,9 @@ impl Resealer {
                     tokio::time::sleep(RETIRE_RETRY).await;
                     continue;
                 }
+                if keys.is_changing() {
+                    job.log_event(format!("All metadata is encrypted under key generation {}.", keys.newest));
+                }
             }
             self.trust().key_state_changed(keys).await;
         }

@@ -56,6 +56,8 @@ pub enum Wait {
     /// Open multipart uploads have parts that are not encrypted. They must be completed or aborted.
     Uploads {
         parts: Amount,
+        /// The first few uploads. They contain object keys, which are users' text.
+        examples: Vec<String>,
     },
     /// Object versions could not be encrypted. [`Progress::skipped`] names them.
     Objects {

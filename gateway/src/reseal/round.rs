@@ -9,7 +9,7 @@ use crate::lifecycle::Pace;
 use crate::rows::decode;
 use crate::rows::moment::Moment;
 use futures::future::join_all;
-use hayloft_common::id::{NodeId, VersionId};
+use hayloft_common::id::{BucketId, NodeId, UploadId, VersionId};
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{ObjectRow, PartRow, TableId};
 use hayloft_common::times::CALL_DEADLINE;
@@ -37,8 +37,9 @@ pub(super) struct Findings {
     pub(super) skipped: Skipped,
     /// The versions among the skipped.
     pub(super) failed: Amount,
-    /// The parts that have plain blocks.
+    /// The parts of open uploads that have plain blocks, and the names of the first few of those uploads.
     pub(super) parts: Amount,
+    pub(super) uploads: BTreeMap<UploadId, String>,
     /// The last failure that a later round may not have.
     pub(super) error: Option<String>,
 }
@@ -178,22 +179,53 @@ impl Round<'_> {
                 .collect();
             let results = join_all(calls).await;
             for (row, result) in batch.iter().zip(results) {
-                self.count_version(node, row, result);
+                self.count_version(node, row, result).await;
             }
             self.pace.rest().await;
         }
-        for row in &parts {
+        self.count_parts(&parts).await
+    }
+
+    /// The parts of a closed upload hold nothing up, because garbage collection releases them.
+    async fn count_parts(&mut self, parts: &[RowBytes]) -> Result<(), DomainError> {
+        let objects = &self.job.gateway.objects;
+        // The parts of an upload are adjacent.
+        let (mut last_upload, mut is_open) = (None, false);
+        for row in parts {
             let row: PartRow = decode(&row.bytes)?;
             let Some(part) = row.live() else { continue };
-            if !self.counted.contains(&part.id) && objects.is_plain_part(part).await? {
-                self.remember(part.id);
+            if self.counted.contains(&part.id) || !objects.is_plain_part(part).await? {
+                continue;
+            }
+            self.remember(part.id);
+            if last_upload != Some(row.upload) {
+                last_upload = Some(row.upload);
+                is_open = objects.is_upload_open(&row).await?;
+                if is_open && self.found.uploads.len() < MAX_EXAMPLES {
+                    let (upload, bucket, key) = (row.upload, self.bucket_name(row.bucket).await, &row.key);
+                    let name = shortened(&format!("{upload} in bucket {bucket}, key {key:?}"));
+                    self.found.uploads.insert(upload, name);
+                }
+            }
+            if is_open {
                 self.found.parts.add(Amount { count: 1, bytes: part.size });
             }
         }
         Ok(())
     }
 
-    fn count_version(&mut self, node: NodeId, row: &ObjectRow, result: Result<Conversion, DomainError>) {
+    /// The ID stands in if the bucket has no global name or cannot be read.
+    async fn bucket_name(&self, id: BucketId) -> String {
+        let row = self.job.gateway.control.bucket_row(id).await;
+        row.ok().and_then(|row| row.names().into_iter().next()).unwrap_or_else(|| id.to_string())
+    }
+
+    async fn count_version(
+        &mut self,
+        node: NodeId,
+        row: &ObjectRow,
+        result: Result<Conversion, DomainError>,
+    ) {
         let Some(version) = row.live() else { return };
         let amount = Amount { count: 1, bytes: version.size };
         match result {
@@ -201,7 +233,7 @@ impl Round<'_> {
             Ok(Conversion::NotNeeded) => {}
             Err(error) if error.is_retryable() => self.fail(&error),
             Err(error) => {
-                let (bucket, key, id) = (row.bucket, &row.key, version.id);
+                let (bucket, key, id) = (self.bucket_name(row.bucket).await, &row.key, version.id);
                 tracing::warn!(%bucket, ?key, version = %id, %error, "cannot encrypt a version; restore or delete it");
                 self.remember(id);
                 self.found.failed.add(amount);

@@ -141,7 +141,8 @@ impl<'a> Worker<'a> {
     async fn finish_blocks(&mut self, found: &Findings, nodes: &[NodeId]) -> Next {
         let mut waiting = Vec::new();
         if found.parts != Amount::default() {
-            waiting.push(Wait::Uploads { parts: found.parts });
+            let examples = found.uploads.values().cloned().collect();
+            waiting.push(Wait::Uploads { parts: found.parts, examples });
         }
         if found.failed.count > 0 {
             waiting.push(Wait::Objects { count: found.failed.count });
@@ -152,7 +153,9 @@ impl<'a> Worker<'a> {
             return Next::After(RECHECK.wait(self.rechecks));
         }
         if self.job.stage() != Stage::Cleanup {
-            tracing::info!("all blocks are encrypted; the storage nodes are releasing the plain ones");
+            self.job.log_event(
+                "All objects are encrypted. The storage nodes are erasing their plaintext.".to_owned(),
+            );
             self.job.update(|progress| progress.stage = Stage::Cleanup);
             return Next::After(RELEASE_TIME);
         }

@@ -3,12 +3,14 @@
 use super::facts::Facts;
 use super::problems::{Problem, problem};
 use crate::reseal::{Stage, Wait};
-use hayloft_common::crypt::Rejection;
+use hayloft_common::crypt::{KeyState, PLAINTEXT, Rejection};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, RejectedRows, RejectionCause,
 };
 use hayloft_proto::sealing::Rejections;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 const WAITS_FOR_KEY: &str = "troubleshooting.md#a-gateway-waits-for-the-key";
 const REJECTED_ROWS: &str = "troubleshooting.md#rows-are-rejected";
@@ -67,6 +69,21 @@ fn awaited(facts: &Facts, wait: &Wait) -> String {
     }
 }
 
+/// The nodes whose last rejected row would be accepted under `keys`, each with the time of that row.
+pub(super) fn readmitted(keys: KeyState, all: &BTreeMap<NodeId, Rejections>) -> Vec<(NodeId, Duration)> {
+    let accepted = all.iter().filter(|(_, rejections)| match rejections.last.reason {
+        Rejection::Retired(generation) => generation >= keys.oldest,
+        Rejection::Unauthenticated => keys.oldest == PLAINTEXT,
+        Rejection::Altered | Rejection::Misplaced | Rejection::UnknownGeneration(_) => false,
+    });
+    accepted.map(|(node, rejections)| (*node, rejections.last_at)).collect()
+}
+
+/// Those that are a present problem. A removed node is none.
+pub(super) fn recent_rejections(facts: &Facts) -> Vec<RejectedRows> {
+    rejected_rows(facts).into_iter().filter(|rows| rows.is_recent && !facts.is_removed(rows.node)).collect()
+}
+
 /// The node that began first comes first.
 pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     let mut all: Vec<(&NodeId, &Rejections)> = facts.encryption.rejections.iter().collect();
@@ -86,16 +103,25 @@ pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
             },
             last_row: rejections.last.to_string(),
             last_secs_ago: age.as_secs(),
-            is_recent: age < Rejections::RECENT,
+            is_recent: age < Rejections::RECENT
+                && facts.encryption.readmitted.get(node) != Some(&rejections.last_at),
         }
     };
     all.into_iter().map(shown).collect()
 }
 
-/// The problems with their advice, then the warnings.
+/// The problems with their advice, then the warnings. Unlike the health report, these name objects.
 pub(crate) fn encryption_notes(facts: &Facts) -> Vec<String> {
     let problems = problems(facts).into_iter().chain(stalled_change(facts));
-    problems.map(|problem| format!("{} {}", problem.what, problem.advice)).chain(warning(facts)).collect()
+    let mut notes: Vec<String> =
+        problems.map(|problem| format!("{} {}", problem.what, problem.advice)).collect();
+    for wait in &facts.encryption.progress.waiting {
+        if let Wait::Uploads { examples, .. } = wait {
+            notes.extend(examples.iter().map(|upload| format!("Open upload: {upload}")));
+        }
+    }
+    notes.extend(warnings(facts));
+    notes
 }
 
 /// The problems with keys and rows, the worst first.
@@ -110,9 +136,8 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     }
     let mut recent = rejected_rows(facts);
     recent.retain(|rows| rows.is_recent);
-    // A removed node is no longer a problem, but it may be where the rows came from.
-    let members = recent.iter().filter(|rows| !facts.is_removed(rows.node));
-    all.extend(members.map(|rows| rejection(facts, rows, &recent)));
+    // `recent` includes removed nodes, because the rows may have come from one.
+    all.extend(recent_rejections(facts).iter().map(|rows| rejection(facts, rows, &recent)));
     all.extend(facts.encryption.removed_gateways_with_key.iter().map(|name| {
         problem(
             STOLEN_GATEWAY,
@@ -123,15 +148,21 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     all
 }
 
-pub(super) fn warning(facts: &Facts) -> Option<String> {
+pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     let names = &facts.encryption.gateways_without_key;
     // A gateway that lacks the keys itself has a problem with the same advice.
-    (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
+    let without_key = (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
         format!(
             "The gateway on {} has not received the cluster's keys. If this lasts, run `hayloft rotate --yes`.",
             names.join(", ")
         )
-    })
+    });
+    let cleanup = (facts.encryption.progress.stage == Stage::Cleanup).then(|| {
+        "The storage nodes still hold plaintext from before the conversion, and are erasing it. That takes about 30 minutes, and \
+         needs every node."
+            .to_owned()
+    });
+    without_key.into_iter().chain(cleanup).collect()
 }
 
 /// `recent` are all nodes that have sent such rows, the earliest first.
@@ -205,14 +236,17 @@ fn remedy(facts: &Facts, wait: &Wait) -> Option<String> {
         Wait::Node { node, .. } if facts.is_removed(*node) => Some(
             "Apply the layout without it: follow the next steps at the end of `hayloft status`.".to_owned(),
         ),
+        Wait::Node { node, reason } if facts.nodes.get(node).is_some_and(|node| node.connected) => Some(
+            format!("The node is up, and the work continues by itself when it is ready. Reason: {reason}"),
+        ),
         Wait::Node { node, reason } => Some(format!(
             "It needs every node of the layout, and continues by itself. If this one is gone for good, run `hayloft remove {} --yes`. \
              Reason: {reason}",
             facts.argument(*node)
         )),
-        Wait::Uploads { parts } => Some(format!(
-            "Parts that are not encrypted: {}. Let the uploads complete, or abort them with an S3 client or the admin API's \
-             CleanupIncompleteUploads. Then run `hayloft encryption --wait`.",
+        Wait::Uploads { parts, .. } => Some(format!(
+            "Parts that are not encrypted: {}. `hayloft encryption` names the first uploads. Let them complete, or abort them \
+             with an S3 client or the admin API's CleanupIncompleteUploads. Then run `hayloft encryption --wait`.",
             parts.count
         )),
         Wait::Objects { count } => Some(format!(
@@ -227,12 +261,10 @@ mod tests {
     use super::super::assess;
     use super::super::tests::{cluster, id, node};
     use super::*;
-    use crate::reseal::Progress;
-    use hayloft_common::crypt::KeyState;
+    use crate::reseal::{Amount, Progress};
     use hayloft_common::schema::TableId;
     use hayloft_common::sealing::RejectedRow;
     use hayloft_proto::admin::HealthStatus;
-    use std::time::Duration;
 
     fn encrypted(newest: u16, oldest: u16) -> Facts {
         let mut facts = cluster(&[0, 1, 2], 3);
@@ -311,5 +343,32 @@ mod tests {
         let mut facts = encrypted(2, 2);
         reject(&mut facts, 1, Rejection::Retired(1), 10);
         assert!(encryption_notes(&facts)[0].contains("hayloft rotate --readmit"));
+        assert!(assess(&facts).summary.starts_with("Rows were rejected"));
+        let accepted = |oldest| readmitted(KeyState { newest: 3, oldest }, &facts.encryption.rejections);
+        assert!(accepted(2).is_empty());
+        facts.encryption.readmitted = accepted(1).into_iter().collect();
+        assert!(problems(&facts).is_empty());
+        reject(&mut facts, 1, Rejection::Retired(1), 20);
+        assert_eq!(problems(&facts).len(), 1, "a rejection after the readmission");
+    }
+
+    #[test]
+    fn only_a_node_that_is_down_may_be_gone_for_good() {
+        let mut facts = encrypted(2, 1);
+        facts.encryption.progress.waiting = vec![Wait::Node { node: id(1), reason: "busy".into() }];
+        assert!(!stalled_change(&facts)[0].advice.contains("hayloft remove"));
+        node(&mut facts, 1).connected = false;
+        assert!(stalled_change(&facts)[0].advice.contains("hayloft remove"));
+    }
+
+    #[test]
+    fn remaining_plaintext_is_reported() {
+        let mut facts = encrypted(1, 1);
+        let waiting = vec![Wait::Uploads { parts: Amount::default(), examples: vec!["diary".into()] }];
+        facts.encryption.progress = Progress { stage: Stage::Blocks, waiting, ..Progress::default() };
+        assert_eq!(encryption_notes(&facts)[1], "Open upload: diary");
+        assert!(!format!("{:?}", assess(&facts)).contains("diary"));
+        facts.encryption.progress = Progress { stage: Stage::Cleanup, ..Progress::default() };
+        assert!(assess(&facts).warnings[0].contains("still hold plaintext"));
     }
 }

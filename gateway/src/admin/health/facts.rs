@@ -7,6 +7,7 @@ use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges};
 use hayloft_proto::admin::{FailedLink, NodeState, StoredData};
+use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
 use hayloft_proto::sealing::Rejections;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ pub struct Facts {
     pub staged: StagedChanges,
     /// There is a roster, but `rpc_secret` is still accepted.
     pub is_converting: bool,
+    /// The roster is still the one that `hayloft recover` wrote: no surviving node has sent the cluster's.
+    pub is_recovering: bool,
     pub mode: ConsistencyMode,
     /// Every node that is known, is in the roster or has a role in a live layout.
     pub nodes: BTreeMap<NodeId, NodeFacts>,
@@ -46,6 +49,8 @@ pub struct EncryptionFacts {
     pub removed_gateways_with_key: Vec<String>,
     pub progress: Progress,
     pub rejections: BTreeMap<NodeId, Rejections>,
+    /// For each node, the time of its last rejected row that `--readmit` has since made acceptable.
+    pub readmitted: BTreeMap<NodeId, Duration>,
     /// By the clock of `rejections`.
     pub now: Duration,
 }
@@ -122,6 +127,14 @@ impl Facts {
 
     pub(super) fn is_removed(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.removed)
+    }
+
+    /// A removed gateway receives no more rosters, so only the nodes' refusals tell it.
+    pub(super) fn is_gateway_removed(&self) -> bool {
+        let refusal = Refusal::Removed.to_string();
+        let mut errors =
+            self.nodes.values().filter(|node| !node.removed).filter_map(|node| node.dial_error.as_ref());
+        !self.nodes.values().any(|node| node.connected) && errors.any(|error| error.contains(&refusal))
     }
 
     /// Whether a node has a role in a live layout.

@@ -233,6 +233,13 @@ fn addresses_are_classified() {
 }
 
 #[test]
+fn a_recovered_machine_that_no_node_has_accepted_suspects_the_key() {
+    let facts = Facts { is_recovering: true, ..open_cluster(3, 3) };
+    assert!(assess(&facts).encryption.is_none());
+    assert!(next_steps(&facts)[0].text.contains("wrong recovery key"));
+}
+
+#[test]
 fn an_unfinished_conversion_is_a_warning() {
     let mut facts = Facts { is_converting: true, ..open_cluster(3, 3) };
     assert!(assess(&facts).warnings[0].contains("`hayloft init --existing --finish`"));

@@ -84,13 +84,13 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
-        warnings: encryption::warning(facts).into_iter().chain(warnings(facts, &states)).collect(),
+        warnings: encryption::warnings(facts).into_iter().chain(warnings(facts, &states)).collect(),
         redundancy,
         capacity: capacity(facts),
         stored: facts.stored,
         failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
         nodes: states.into_iter().map(node).collect(),
-        encryption: Some(encryption_status(facts)),
+        encryption: (!facts.is_recovering).then(|| encryption_status(facts)),
     }
 }
 
@@ -154,10 +154,15 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
 }
 
 fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> String {
+    if facts.is_gateway_removed() {
+        return "The storage nodes refuse this gateway, because it was removed from the cluster. Use another gateway.".to_owned();
+    }
     let Some(Redundancy { replication_factor, zones, zones_up, zone_failures_tolerated, .. }) = redundancy
     else {
         // A gateway learns the layout from the nodes, so without a connection it cannot tell whether there is one.
-        let text = if facts.nodes.values().any(|node| node.connected) {
+        let text = if facts.is_recovering {
+            "No surviving node has accepted this recovered machine yet."
+        } else if facts.nodes.values().any(|node| node.connected) {
             "No layout has been applied yet, so the cluster cannot store data."
         } else {
             "No layout is known, because this gateway cannot reach any storage node. Check that the nodes are \
@@ -183,6 +188,10 @@ fn summary(facts: &Facts, tally: &Tally, redundancy: Option<Redundancy>) -> Stri
             )
         }
         _ if facts.lost_blocks() > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
+        _ if !encryption::recent_rejections(facts).is_empty() => {
+            "Rows were rejected. Data without a genuine copy on other nodes can be neither read nor counted."
+                .to_owned()
+        }
         _ if tally.with_write_quorum < all => {
             "All data can be read, but uploads fail: too few nodes take writes.".to_owned()
         }

@@ -1,5 +1,6 @@
 //! Gathers the facts for the health model: the nodes' reports, and the size of the buckets.
 
+use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts};
 use super::model::assess;
 use crate::domain::{DomainError, Gateway};
@@ -50,6 +51,8 @@ struct State {
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
     next_count: Duration,
     counted_at: Option<Duration>,
+    /// Remembered, because the keys no longer show a readmission once it has finished.
+    readmitted: BTreeMap<NodeId, Duration>,
 }
 
 /// The latest request to a node.
@@ -124,6 +127,9 @@ impl Monitor {
             .collect();
         let own_machine = members.get(&cluster.pool().local_id()).map(|member| &member.name);
         let encryption = self.encryption_facts(roster.as_deref());
+        let unfinished = roster.as_ref().filter(|roster| !roster.is_secret_retired());
+        let is_recovering = cluster.pool().trust().secret().is_none()
+            && unfinished.is_some_and(|roster| roster.entries().len() == 1);
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));
@@ -147,7 +153,8 @@ impl Monitor {
         Facts {
             layout: cluster.layout(),
             staged,
-            is_converting: roster.as_ref().is_some_and(|roster| !roster.is_secret_retired()),
+            is_converting: unfinished.is_some() && !is_recovering,
+            is_recovering,
             mode: cluster.consistency_mode(),
             nodes: ids.into_iter().map(node).collect(),
             certificate_secs_left: expires.map(|secs| secs.wrapping_sub(now_ms / 1000).cast_signed()),
@@ -161,13 +168,20 @@ impl Monitor {
     fn encryption_facts(&self, roster: Option<&Roster>) -> EncryptionFacts {
         let Some(roster) = roster else { return EncryptionFacts::default() };
         let (cluster, name) = (self.membership.cluster(), |member: &RosterMember| member.name.clone());
+        let (keys, rejections) = (roster.key_state(), cluster.rejections());
+        let readmitted = {
+            let mut state = self.state.lock();
+            state.readmitted.extend(readmitted(keys, &rejections));
+            state.readmitted.clone()
+        };
         EncryptionFacts {
-            keys: roster.key_state(),
+            keys,
             lacks_keys: cluster.keys().is_err(),
             gateways_without_key: roster.gateways_without_key().map(name).collect(),
             removed_gateways_with_key: roster.removed_gateways_with_key().map(name).collect(),
             progress: self.resealer.as_ref().map(|resealer| resealer.progress()).unwrap_or_default(),
-            rejections: cluster.rejections(),
+            rejections,
+            readmitted,
             now: self.now(),
         }
     }

@@ -34,6 +34,11 @@ fn skip_command(version: u64) -> String {
 
 /// In order; none if nothing is due.
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
+    if facts.is_recovering {
+        let text = "Wait for the surviving nodes. If none appears, read this machine's logs: \"belongs to another cluster\" means \
+                    that `hayloft recover` was given the wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
+        return vec![step(text, Vec::new())];
+    }
     let (layout, newest) = (&facts.layout, facts.layout.newest());
     let removed: BTreeSet<NodeId> =
         facts.nodes.keys().copied().filter(|id| facts.is_removed(*id) && layout.has_role(*id)).collect();

@@ -73,6 +73,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         }),
         staged: StagedChanges::default(),
         is_converting: false,
+        is_recovering: false,
         mode: ConsistencyMode::Consistent,
         nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
         certificate_secs_left: None,

@@ -244,6 +244,13 @@ impl Admin {
         Err(conflict("SecretInUse", text))
     }
 
+    /// Whether this gateway's roster has every entry of an encoded one.
+    pub(super) fn has_roster(&self, encoded: &str) -> bool {
+        let imported = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok());
+        let both = imported.zip(self.trust().roster());
+        both.is_some_and(|(imported, known)| imported.entries().all(|entry| known.contains(entry)))
+    }
+
     /// What an encoded roster adds to this gateway's, for the event log.
     pub(super) fn roster_news(&self, encoded: &str) -> Vec<String> {
         let Some(imported) = BASE64.decode(encoded).ok().and_then(|bytes| Roster::decode(&bytes).ok()) else {
