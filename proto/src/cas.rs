@@ -26,9 +26,10 @@ pub use companions::CompanionRows;
 pub use put::{Put, put};
 
 use crate::body::Body;
+use crate::calls::{self, Call};
 use crate::cluster::Cluster;
 use crate::error::RpcError;
-use crate::fanout::{self, Call, FanoutError, MAX_EPOCH_RETRIES, Moves, Verdict};
+use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves, Verdict};
 use crate::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsReply};
 use bytes::Bytes;
@@ -413,7 +414,7 @@ impl Operation {
 
     /// Sends `message` to all replicas, at the epoch of the current attempt.
     fn calls<M: crate::message::Message>(&self, message: &Arc<M>) -> FuturesUnordered<Call<M::Reply>> {
-        fanout::start_all(&self.cluster, self.epoch, &self.nodes, message, &Bytes::new())
+        calls::start_all(&self.cluster, self.epoch, &self.nodes, message, &Bytes::new())
     }
 
     /// Records that a call to `node` failed.

@@ -14,7 +14,7 @@ use crate::hello::Role;
 use crate::message::membership::{LearnLayout, SyncRoster};
 use crate::message::{self, Class, Message};
 use crate::releases::Releases;
-use crate::sealing::{Rejections, Sealer};
+use crate::sealing::{OpenedReply, Rejections, Sealer};
 use crate::stats::PeerStats;
 use crate::trace;
 use arc_swap::ArcSwap;
@@ -274,7 +274,7 @@ impl Cluster {
         body: Body,
         deadline: Duration,
     ) -> Result<(M::Reply, Body), RpcError> {
-        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline).await
+        self.call_encoded(node, request, self.encode(epoch, request)?, body, deadline, None).await
     }
 
     /// The head of a request, with its rows sealed. It can be sent to several nodes.
@@ -293,12 +293,13 @@ impl Cluster {
         head: Bytes,
         body: Body,
         deadline: Duration,
+        opened: Option<&OpenedReply>,
     ) -> Result<(M::Reply, Body), RpcError> {
         let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
         let result = match self.pool.call(node, options, M::METHOD, head, body).instrument(span).await {
-            Ok((head, body)) => self.decode(node, request, &head).await.map(|reply| (reply, body)),
+            Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
                 Err(error)
@@ -313,7 +314,16 @@ impl Cluster {
 
     /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster does not
     /// explain it.
-    async fn decode<M: Message>(&self, node: NodeId, request: &M, head: &[u8]) -> Result<M::Reply, RpcError> {
+    async fn decode<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        head: &Bytes,
+        opened: Option<&OpenedReply>,
+    ) -> Result<M::Reply, RpcError> {
+        if let Some(open) = opened.and_then(|opened| opened.get(head)) {
+            return Ok(message::decode(M::NAME, open)?);
+        }
         let mut is_updated = false;
         loop {
             let mut reply = message::decode(M::NAME, head)?;
@@ -330,6 +340,9 @@ impl Cluster {
                 }
                 is_updated = true;
                 continue;
+            }
+            if let Some(opened) = opened.filter(|_| rejected().next().is_none()) {
+                opened.set(head, || message::encode(&reply));
             }
             rejected().for_each(|row| self.sealer.reject(node, row, self.env.now()));
             return failed.map_or(Ok(reply), |row| Err(RpcError::RejectedRow { reason: row.to_string() }));

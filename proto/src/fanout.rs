@@ -13,12 +13,14 @@
 //! counted all belong to one layout. No operation waits for a timeout while enough other nodes reply.
 
 use crate::body::Body;
+use crate::calls::{Call, start, start_all};
 use crate::client::Pool;
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
 use crate::late::LateCalls;
 use crate::message::table::RowBytes;
 use crate::message::{Class, Message};
+use crate::sealing::OpenedReply;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -83,37 +85,6 @@ pub enum Verdict {
     Accept,
     /// Counts against it.
     Reject,
-}
-
-pub(crate) type Call<R> = BoxFuture<'static, (NodeId, Result<(R, Body), RpcError>)>;
-
-fn start<M: Message>(cluster: &Arc<Cluster>, epoch: u64, node: NodeId, message: &Arc<M>) -> Call<M::Reply> {
-    let (cluster, message) = (cluster.clone(), message.clone());
-    Box::pin(
-        async move { (node, cluster.call_at(epoch, node, &*message, Body::empty(), CALL_DEADLINE).await) },
-    )
-}
-
-/// Sends one message to all `nodes`. It is sealed and encoded once.
-pub(crate) fn start_all<M: Message>(
-    cluster: &Arc<Cluster>,
-    epoch: u64,
-    nodes: &[NodeId],
-    message: &Arc<M>,
-    body: &Bytes,
-) -> FuturesUnordered<Call<M::Reply>> {
-    let head = cluster.encode(epoch, &**message);
-    let call = |&node: &NodeId| -> Call<M::Reply> {
-        let (cluster, message, head, body) = (cluster.clone(), message.clone(), head.clone(), body.clone());
-        Box::pin(async move {
-            let body = if body.is_empty() { Body::empty() } else { Body::from(body) };
-            match head {
-                Ok(head) => (node, cluster.call_encoded(node, &*message, head, body, CALL_DEADLINE).await),
-                Err(error) => (node, Err(error)),
-            }
-        })
-    };
-    nodes.iter().map(call).collect()
 }
 
 /// What the errors of one attempt revealed about the layout and the nodes. It decides whether a retry may succeed.
@@ -319,6 +290,7 @@ struct Round<R> {
     replies: Vec<(NodeId, R)>,
     errors: Vec<(NodeId, RpcError)>,
     moves: Moves,
+    opened: Arc<OpenedReply>,
 }
 
 impl<M: Message> EarlyRead<M> {
@@ -347,6 +319,7 @@ impl<M: Message> EarlyRead<M> {
             replies: Vec::new(),
             errors: Vec::new(),
             moves: Moves::default(),
+            opened: Arc::default(),
         };
         for _ in 0..wanted {
             ask_next(&self.cluster, &self.message, &mut round);
@@ -418,7 +391,7 @@ impl<M: Message> EarlyRead<M> {
 fn ask_next<M: Message>(cluster: &Arc<Cluster>, message: &Arc<M>, round: &mut Round<M::Reply>) {
     if let Some(node) = round.waiting.pop() {
         round.asked.push(node);
-        round.calls.push(start(cluster, round.epoch, node, message));
+        round.calls.push(start(cluster, round.epoch, node, message, Some(round.opened.clone())));
     }
 }
 
@@ -511,7 +484,7 @@ async fn any_of<M: Message, T>(
             if calls.is_empty() {
                 let Some(node) = waiting.pop() else { break };
                 asked.push(node);
-                calls.push(collect(start(cluster, layout.epoch, node, &message), max_body));
+                calls.push(collect(start(cluster, layout.epoch, node, &message, None), max_body));
             }
             let hedge_delay = hedge_delay(cluster, &asked, M::CLASS);
             // Biased: as in next_or_hedge.
@@ -521,7 +494,7 @@ async fn any_of<M: Message, T>(
                     if let Some(node) = waiting.pop() {
                         suspect_silent::<()>(cluster, &asked, &[], &errors);
                         asked.push(node);
-                        calls.push(collect(start(cluster, layout.epoch, node, &message), max_body));
+                        calls.push(collect(start(cluster, layout.epoch, node, &message, None), max_body));
                     }
                     continue;
                 }

@@ -18,6 +18,7 @@ mod answerer;
 pub mod body;
 pub mod bridge;
 mod caller;
+mod calls;
 pub mod cas;
 pub mod client;
 pub mod cluster;

@@ -4,6 +4,7 @@
 
 use crate::error::RpcError;
 use crate::trust::Trust;
+use bytes::Bytes;
 use hayloft_common::crypt::Keys;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -11,7 +12,7 @@ use hayloft_common::planted::PlantedBugs;
 use hayloft_common::sealing::RejectedRow;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The rows of one storage node that this gateway has rejected since it started.
@@ -28,6 +29,27 @@ pub struct Rejections {
 impl Rejections {
     /// How long a rejection counts as a present problem.
     pub const RECENT: Duration = Duration::from_hours(1);
+}
+
+/// Shared by the calls of one quorum read. Replicas normally send the same bytes, so a long reply such as a listing is opened once.
+#[derive(Default)]
+pub(crate) struct OpenedReply(OnceLock<(Bytes, Bytes)>);
+
+impl OpenedReply {
+    /// A shorter reply is opened faster than it is remembered.
+    const MIN_LEN: usize = 4 << 10;
+
+    /// The open form of an encoded reply, if another node has sent the same.
+    pub(crate) fn get(&self, sealed: &Bytes) -> Option<&Bytes> {
+        self.0.get().filter(|(known, _)| known == sealed).map(|(_, open)| open)
+    }
+
+    /// Remembers a reply of which no row was rejected.
+    pub(crate) fn set(&self, sealed: &Bytes, open: impl FnOnce() -> Bytes) {
+        if sealed.len() >= Self::MIN_LEN {
+            self.0.get_or_init(|| (sealed.clone(), open()));
+        }
+    }
 }
 
 #[derive(Default)]

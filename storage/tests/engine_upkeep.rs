@@ -72,7 +72,10 @@ fn is_in_files(dir: &std::path::Path, text: &[u8]) -> bool {
         }
         // A journal is preallocated, and the rows are at its start.
         let mut start = Vec::new();
-        std::fs::File::open(path).is_ok_and(|file| file.take(1 << 20).read_to_end(&mut start).is_ok())
+        std::fs::File::options()
+            .read(true)
+            .open(path)
+            .is_ok_and(|file| file.take(1 << 20).read_to_end(&mut start).is_ok())
             && start.windows(text.len()).any(|window| window == text)
     })
 }

@@ -9,7 +9,7 @@ use crate::hash::Hash;
 use crate::limits::MAX_BLOCK_SIZE;
 use crate::{block, slice};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;
@@ -108,12 +108,14 @@ impl BlockKey {
         self.flags & MASKED != 0
     }
 
-    /// The `len` plain bytes of the block. Decryption authenticates `stored`, so its hash need not be verified.
-    pub fn decrypt(&self, stored: &[u8], len: usize) -> Result<Bytes, Undecryptable> {
+    /// The `len` plain bytes of the block. Decryption authenticates `stored`, so its hash need not be verified. Unshared
+    /// `Bytes` are decrypted in place.
+    pub fn decrypt(&self, stored: impl Into<BytesMut>, len: usize) -> Result<Bytes, Undecryptable> {
+        let stored = stored.into();
         if stored.len() != self.stored_len() {
             return Err(Undecryptable);
         }
-        let mut plain = Bytes::from(self.decrypt_segments(0, stored)?);
+        let mut plain = self.decrypt_segments(0, stored)?;
         if self.flags & COMPRESSED != 0 {
             plain = block::plain(&plain, len).map_err(|_| Undecryptable)?;
         }
@@ -131,22 +133,24 @@ impl BlockKey {
         if self.flags & COMPRESSED != 0 {
             return Err(Undecryptable);
         }
-        let plain = Bytes::from(self.decrypt_segments(range.start / SEGMENT, stored)?);
+        let plain = self.decrypt_segments(range.start / SEGMENT, stored.into())?;
         let wanted = range.start % SEGMENT..range.start % SEGMENT + range.len();
         if wanted.end <= plain.len() { Ok(plain.slice(wanted)) } else { Err(Undecryptable) }
     }
 
-    fn decrypt_segments(&self, first: usize, stored: &[u8]) -> Result<Vec<u8>, Undecryptable> {
-        let aead = self.aead();
-        let mut plain = Vec::with_capacity(stored.len());
-        for (number, segment) in (first..).zip(stored.chunks(STORED_SEGMENT)) {
-            let start = plain.len();
-            plain.extend_from_slice(segment);
-            aead.open_in_place(self.nonce(number), Aad::empty(), &mut plain[start..])
-                .map_err(|_| Undecryptable)?;
-            plain.truncate(plain.len() - MAC_LEN);
+    fn decrypt_segments(&self, first: usize, mut buffer: BytesMut) -> Result<Bytes, Undecryptable> {
+        let (aead, stored_len, mut plain_len) = (self.aead(), buffer.len(), 0);
+        for (number, start) in (first..).zip((0..stored_len).step_by(STORED_SEGMENT)) {
+            let segment = &mut buffer[start..stored_len.min(start + STORED_SEGMENT)];
+            let len = aead
+                .open_in_place(self.nonce(number), Aad::empty(), segment)
+                .map_err(|_| Undecryptable)?
+                .len();
+            buffer.copy_within(start..start + len, plain_len);
+            plain_len += len;
         }
-        Ok(plain)
+        buffer.truncate(plain_len);
+        Ok(buffer.freeze())
     }
 
     /// Masks the key with `pad`, or removes that mask.

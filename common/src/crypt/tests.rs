@@ -51,8 +51,8 @@ fn blocks_of_every_size_near_a_segment_boundary_read_back() {
             let plain = noise(len);
             let (key, stored) = encrypt(cipher, &plain, Some(1));
             assert_eq!([stored.len(), key.stored_len()], [encrypted_len(len); 2], "{cipher:?} {len}");
-            assert_eq!(key.decrypt(&stored, len).unwrap(), plain, "{cipher:?} {len}");
-            assert_eq!(key.decrypt(&stored, len + 1), Err(Undecryptable), "{cipher:?} {len}");
+            assert_eq!(key.decrypt(&stored[..], len).unwrap(), plain, "{cipher:?} {len}");
+            assert_eq!(key.decrypt(&stored[..], len + 1), Err(Undecryptable), "{cipher:?} {len}");
         }
     }
 }
@@ -92,8 +92,8 @@ fn a_compressed_block_is_read_whole_and_never_expands_beyond_its_length() {
     for cipher in CIPHERS {
         let (key, stored) = encrypt(cipher, &plain, Some(1));
         assert!(stored.len() < plain.len() / 10);
-        assert_eq!(key.decrypt(&stored, plain.len()).unwrap(), plain);
-        assert_eq!(key.decrypt(&stored, plain.len() - 1), Err(Undecryptable));
+        assert_eq!(key.decrypt(&stored[..], plain.len()).unwrap(), plain);
+        assert_eq!(key.decrypt(&stored[..], plain.len() - 1), Err(Undecryptable));
         assert_eq!(key.stored_range(&(0..4)), None);
         assert_eq!(key.decrypt_range(&stored, &(0..4)), Err(Undecryptable));
     }
@@ -108,7 +108,10 @@ fn a_truncated_or_extended_block_is_rejected() {
             assert_eq!(key.decrypt(&stored[..end], plain.len()), Err(Undecryptable), "{end}");
             assert_eq!(key.decrypt_range(&stored[..end], &(0..plain.len())), Err(Undecryptable), "{end}");
         }
-        assert_eq!(key.decrypt(&[&stored[..], &stored[..STORED]].concat(), plain.len()), Err(Undecryptable));
+        assert_eq!(
+            key.decrypt(&[&stored[..], &stored[..STORED]].concat()[..], plain.len()),
+            Err(Undecryptable)
+        );
         // Even if the length in the key is changed to match, the new last segment lacks its mark.
         let (shorter, _) = encrypt(cipher, &plain[..2 * SEGMENT], None);
         assert_eq!(shorter.decrypt(&stored[..2 * STORED], 2 * SEGMENT), Err(Undecryptable));
@@ -123,11 +126,11 @@ fn reordered_repeated_or_altered_segments_are_rejected() {
         let segments: Vec<&[u8]> = stored.chunks(STORED).collect();
         for order in [[1, 0, 2], [0, 2, 1], [0, 0, 2], [0, 1, 1]] {
             let moved = order.map(|number: usize| segments[number]).concat();
-            assert_eq!(key.decrypt(&moved, plain.len()), Err(Undecryptable), "{order:?}");
+            assert_eq!(key.decrypt(&moved[..], plain.len()), Err(Undecryptable), "{order:?}");
         }
         assert_eq!(key.decrypt_range(segments[1], &(0..1)), Err(Undecryptable));
         for at in [0, SEGMENT - 1, SEGMENT, STORED - 1, STORED, 3 * STORED - 1] {
-            assert_eq!(key.decrypt(&flipped(&stored, at), plain.len()), Err(Undecryptable), "{at}");
+            assert_eq!(key.decrypt(&flipped(&stored, at)[..], plain.len()), Err(Undecryptable), "{at}");
         }
     }
 }
@@ -138,7 +141,7 @@ fn a_block_opens_only_with_its_own_secret_and_cipher() {
     let other = EncryptedBlock::new([4; 32], BlockCipher::Aes256Gcm, VALUE, None);
     assert_ne!(other.hash, Hash::of(&stored));
     for key in [chacha, other.key] {
-        assert_eq!(key.decrypt(&stored, VALUE.len()), Err(Undecryptable));
+        assert_eq!(key.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }
 }
 
@@ -152,7 +155,7 @@ fn a_masked_key_needs_its_customer_key_and_its_block() {
     assert_eq!(customer.unmask(&name, masked), key);
     let stranger = CustomerKey::new([6; 32]);
     for wrong in [masked, stranger.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)] {
-        assert_eq!(wrong.decrypt(&stored, VALUE.len()), Err(Undecryptable));
+        assert_eq!(wrong.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }
 }
 
@@ -256,7 +259,7 @@ fn check_block(golden: &mut Golden<'_>, name: &str, block: &(BlockKey, Bytes), p
     golden.check_written(name, &codec::msgpack(&[], block), |bytes| {
         Reader::strict(bytes).read::<(BlockKey, Bytes)>().is_ok_and(|(key, stored)| {
             let key = CustomerKey::new([5; 32]).unmask(&Hash::of(&stored), key);
-            key.decrypt(&stored, plain.len()).is_ok_and(|read| read[..] == *plain)
+            key.decrypt(&stored[..], plain.len()).is_ok_and(|read| read[..] == *plain)
         })
     });
 }

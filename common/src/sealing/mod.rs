@@ -12,6 +12,7 @@ mod tests;
 use crate::codec::{self, CodecError};
 use crate::crypt::{Generation, Keys, Rejection};
 use crate::hash::Hash;
+use crate::id::BucketId;
 use crate::planted::PlantedBug;
 use crate::schema::{
     AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow, ObjectRow,
@@ -103,16 +104,25 @@ impl<'a> Requested<'a> {
 
 /// A row that a gateway does not use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the {} row {name:?} was rejected because {reason}", table.name())]
+#[error(
+    "the {} row {name:?}{} was rejected because {reason}",
+    table.name(),
+    bucket.map(|bucket| format!(" of bucket {bucket}")).unwrap_or_default()
+)]
 pub struct RejectedRow {
     pub table: TableId,
     /// Its sort key, or the requested one, made readable.
     pub name: String,
+    /// For the tables whose rows belong to a bucket.
+    pub bucket: Option<BucketId>,
     pub reason: Rejection,
 }
 
 impl RejectedRow {
-    fn new(table: TableId, sort_key: &[u8], reason: Rejection) -> Self {
+    pub fn new(table: TableId, partition_key: &[u8], sort_key: &[u8], reason: Rejection) -> Self {
+        let is_in_bucket =
+            matches!(table, TableId::Object | TableId::Upload | TableId::Part | TableId::K2vItem);
+        let bucket = partition_key.first_chunk().filter(|_| is_in_bucket).map(|id| BucketId(*id));
         let name = match table {
             TableId::Object | TableId::Upload | TableId::Part => {
                 let key = crate::schema::sort_key::split(sort_key).map(|(key, _)| key).unwrap_or_default();
@@ -123,7 +133,7 @@ impl RejectedRow {
             }
             _ => hex::encode(sort_key),
         };
-        Self { table, name, reason }
+        Self { table, name, bucket, reason }
     }
 }
 
@@ -138,15 +148,17 @@ pub fn seal_row(keys: &Keys, table: TableId, row: &[u8]) -> Result<Vec<u8>, Code
 
 /// Verifies an encoded row from a storage node, and replaces it by the open row.
 pub fn open_row(keys: &Keys, requested: &Requested<'_>, bytes: &mut Vec<u8>) -> Result<(), RejectedRow> {
-    let reject = |sort_key: &[u8], reason| RejectedRow::new(requested.table, sort_key, reason);
+    let reject = |reason| {
+        RejectedRow::new(requested.table, requested.partition_key.unwrap_or_default(), requested.from, reason)
+    };
     with_row!(requested.table, R => {
-        let mut row: R = codec::decode(bytes).map_err(|_| reject(requested.from, Rejection::Altered))?;
+        let mut row: R = codec::decode(bytes).map_err(|_| reject(Rejection::Altered))?;
         // A genuine row of another key or bucket would pass every other check.
         if !requested.includes(&row) && !keys.has_bug(PlantedBug::MisplacedAccepted) {
-            return Err(reject(requested.from, Rejection::Misplaced));
+            return Err(reject(Rejection::Misplaced));
         }
         let opened = if requested.with_detail && row.lacks_detail() { Err(Rejection::Altered) } else { row.open(keys) };
-        opened.map_err(|reason| reject(&row.sort_key(), reason))?;
+        opened.map_err(|reason| RejectedRow::new(R::TABLE, &row.partition_key(), &row.sort_key(), reason))?;
         if keys.state().is_encrypted() {
             *bytes = codec::encode(&row);
         }

@@ -57,7 +57,7 @@ pub(crate) fn inline_bytes<'a>(
             let key = unmasked(*entry, customer_key).key.filter(|key| !key.is_masked());
             let key = key.ok_or(DomainError::CustomerKeyMissing)?;
             let plain =
-                key.decrypt(bytes, entry.len as usize).map_err(|error| undecryptable(entry, error))?;
+                key.decrypt(&bytes[..], entry.len as usize).map_err(|error| undecryptable(entry, error))?;
             Ok(Some(Cow::Owned(Vec::from(plain))))
         }
         ObjectData::Blocks(_) | ObjectData::Manifest { .. } => Ok(None),

@@ -8,7 +8,7 @@
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
 //! chunks, one round trip per GiB.
 //!
-//! An encrypted block is copied once as it is decrypted. If it was compressed first, it has no slices. A prefetch starts before the
+//! An encrypted block is decrypted in place. If it was compressed first, it has no slices. A prefetch starts before the
 //! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
 
 use super::Blocks;
@@ -166,7 +166,7 @@ impl Piece {
         let plain = if key.stored_range(&range).is_some() {
             key.decrypt_range(&stored, &range)
         } else {
-            key.decrypt(&stored, self.entry.len as usize).map(|plain| plain.slice(range))
+            key.decrypt(stored, self.entry.len as usize).map(|plain| plain.slice(range))
         };
         plain.map_err(|error| undecryptable(&self.entry, error))
     }

@@ -2,7 +2,7 @@
 //! hedging.
 
 use super::items::K2vStore;
-use super::local::Beside;
+use super::local::{self, Beside};
 use super::{
     Conditional, ConditionalError, EarlyRow, Put, Replies, Store, StoreError, StoredRow, Tried, Wrote,
 };
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::config::{BlockRelay, K2vApiConfig};
-use hayloft_common::crypt::{BlockKey, PLAINTEXT, Undecryptable};
+use hayloft_common::crypt::{BlockKey, PLAINTEXT};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
@@ -401,7 +401,7 @@ impl Store for ClusterStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        if let Some(plain) = self.beside.get(&self.cluster, block, max, Ok).await {
+        if let Some(plain) = self.beside.get(&self.cluster, block, max, None).await {
             return Ok(plain);
         }
         let open = |envelope: Bytes| block::open(&envelope, &block, max);
@@ -410,13 +410,11 @@ impl Store for ClusterStore {
 
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
         let max = key.stored_len();
-        let decrypt = move |stored: Bytes| key.decrypt(&stored, len);
-        if let Some(plain) = self.beside.get(&self.cluster, block, max, decrypt).await {
+        if let Some(plain) = self.beside.get(&self.cluster, block, len, Some(key)).await {
             return Ok(plain);
         }
         // Decryption authenticates the bytes, so they are not hashed as well.
-        let open =
-            move |envelope: Bytes| block::plain(&envelope, max).map_err(|_| Undecryptable).and_then(decrypt);
+        let open = move |envelope| local::decrypt(envelope, key, len);
         self.good_copy(block, GetBlock { block }, max + block::OVERHEAD, open).await
     }
 

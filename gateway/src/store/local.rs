@@ -4,10 +4,10 @@
 //! The node supplies the file, the offset and a checksum, and remains responsible for formats and repair. If the read fails or
 //! is slow, the block is fetched by RPC. A checksum is enough because the node verified the hash when it stored the block.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::block;
-use hayloft_common::crypt::Undecryptable;
+use hayloft_common::crypt::{BlockKey, Undecryptable};
 use hayloft_common::file::read_range;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::place_of_block;
@@ -44,14 +44,14 @@ impl Default for Beside {
 }
 
 impl Beside {
-    /// What `decrypt` makes of a block of at most `max` bytes, if the node to be asked for it lies on this machine. `decrypt` runs in the
-    /// thread that reads.
+    /// The plain bytes of a block, if the node to be asked for it lies on this machine. They are at most `max`, or exactly that many
+    /// with a `key`.
     pub(crate) async fn get(
         &self,
         cluster: &Arc<Cluster>,
         block: Hash,
         max: usize,
-        decrypt: impl FnOnce(Bytes) -> Result<Bytes, Undecryptable> + Send + 'static,
+        key: Option<BlockKey>,
     ) -> Option<Bytes> {
         if max < WORTH {
             return None;
@@ -68,7 +68,7 @@ impl Beside {
             let (found, _) = found.map_err(|error| error.to_string())?;
             let read = cluster.env().run_blocking(move || {
                 let _permit = permit;
-                read(&found, max).and_then(|stored| decrypt(stored).map_err(io::Error::other))
+                read(&found, max, key)
             });
             read.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
         };
@@ -83,15 +83,31 @@ impl Beside {
     }
 }
 
-fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Result<Bytes> {
+/// The `len` plain bytes in the envelope of an encrypted block.
+pub(super) fn decrypt(mut envelope: Bytes, key: BlockKey, len: usize) -> Result<Bytes, Undecryptable> {
+    if envelope.try_get_u8() != Ok(block::RAW) {
+        return Err(Undecryptable);
+    }
+    key.decrypt(envelope, len)
+}
+
+fn read(
+    FoundBlock { file, at, len, crc }: &FoundBlock,
+    max: usize,
+    key: Option<BlockKey>,
+) -> io::Result<Bytes> {
     let len = *len as usize;
-    if len > max + block::OVERHEAD {
+    if len > key.map_or(max, |key| key.stored_len()) + block::OVERHEAD {
         return Err(io::Error::other("the stored block exceeds the expected size"));
     }
     let file = OpenOptions::new().read(true).open(file)?;
     let envelope = read_range(&file, *at, len)?;
     if envelope.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if let Some(key) = key {
+        // Decryption verifies more than the checksum would.
+        return decrypt(envelope.into(), key, max).map_err(io::Error::other);
     }
     if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
         return Err(io::Error::other("checksum mismatch: the block was moved or is corrupt"));
@@ -102,6 +118,7 @@ fn read(FoundBlock { file, at, len, crc }: &FoundBlock, max: usize) -> io::Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hayloft_common::crypt::{BlockCipher, EncryptedBlock};
 
     #[test]
     fn only_what_was_promised_is_taken() {
@@ -112,13 +129,32 @@ mod tests {
         let crc = checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32;
         let found =
             FoundBlock { file: path.to_str().unwrap().into(), at: 4, len: envelope.len() as u32, crc };
-        assert_eq!(read(&found, 1000).unwrap(), vec![7; 1000]);
+        assert_eq!(read(&found, 1000, None).unwrap(), vec![7; 1000]);
         let wrong = [
             FoundBlock { at: 5, ..found.clone() },
             FoundBlock { at: 9, ..found.clone() },
             FoundBlock { file: "/nowhere".into(), ..found.clone() },
         ];
-        assert!(wrong.iter().all(|wrong| read(wrong, 1000).is_err()));
-        assert!(read(&found, 900).is_err());
+        assert!(wrong.iter().all(|wrong| read(wrong, 1000, None).is_err()));
+        assert!(read(&found, 900, None).is_err());
+    }
+
+    #[test]
+    fn an_encrypted_block_is_verified_by_its_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        let plain: Vec<u8> = (0..10_000_u32).map(|n| n as u8).collect();
+        let EncryptedBlock { key, envelope, .. } =
+            EncryptedBlock::new([1; 32], BlockCipher::fastest(), &plain, None);
+        let found =
+            FoundBlock { file: path.to_str().unwrap().into(), at: 0, len: envelope.len() as u32, crc: 0 };
+        std::fs::write(&path, &envelope).unwrap();
+        assert_eq!(read(&found, plain.len(), Some(key)).unwrap(), plain);
+        for at in [0, 1, 5000, envelope.len() - 1] {
+            let mut damaged = envelope.to_vec();
+            damaged[at] ^= 1;
+            std::fs::write(&path, damaged).unwrap();
+            assert!(read(&found, plain.len(), Some(key)).is_err(), "{at}");
+        }
     }
 }

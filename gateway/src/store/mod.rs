@@ -246,7 +246,7 @@ pub trait Store: Send + Sync + 'static {
     /// The `len` plain bytes of an encrypted block, from the nearest node whose copy can be decrypted. `key` must not be masked.
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
         let stored = self.get_block(block, key.stored_len()).await?;
-        key.decrypt(&stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
+        key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
     }
 
     /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. It must have

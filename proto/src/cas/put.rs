@@ -2,6 +2,7 @@
 //! can be retried without being applied twice.
 
 use super::Tried;
+use crate::calls::start_all;
 use crate::cluster::Cluster;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -73,7 +74,7 @@ pub async fn put(
         let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
         let nodes: Vec<NodeId> = tracker.nodes().collect();
         account.send(&Sets { sets, version: layout.current.version }, &nodes, all);
-        let mut calls = fanout::start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new());
+        let mut calls = start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new());
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
         let mut newest: Option<Stamp> = None;
         let mut answered = 0;

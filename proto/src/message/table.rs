@@ -195,9 +195,12 @@ fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>
         ListEntry::Prefix { prefix, witness } if prefix.starts_with(&list.prefix) => {
             open_under(prefix, witness)
         }
-        ListEntry::Prefix { .. } => {
-            Err(RejectedRow { table: list.table, name: list.prefix.clone(), reason: Rejection::Misplaced })
-        }
+        ListEntry::Prefix { .. } => Err(RejectedRow::new(
+            list.table,
+            &list.partition_key,
+            &sort_key::whole(list.prefix.as_bytes()),
+            Rejection::Misplaced,
+        )),
     })
 }
 

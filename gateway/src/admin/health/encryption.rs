@@ -273,8 +273,10 @@ mod tests {
     }
 
     fn reject(facts: &mut Facts, node: usize, reason: Rejection, secs: u64) {
-        let (last, at) =
-            (RejectedRow { table: TableId::Object, name: "diary".into(), reason }, Duration::from_secs(secs));
+        let (last, at) = (
+            RejectedRow { table: TableId::Object, name: "diary".into(), bucket: None, reason },
+            Duration::from_secs(secs),
+        );
         facts
             .encryption
             .rejections

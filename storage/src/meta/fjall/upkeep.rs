@@ -79,7 +79,7 @@ pub(super) fn replace_journal(
         let mut batch = Batch::new();
         for number in 0..PADDING_BATCH / PADDING_KEY {
             // No table has the number 0, with which the key of a detail begins.
-            batch.delete(Space::Detail, [&[0; PADDING_KEY][..], &number.to_be_bytes()].concat());
+            batch.delete(Space::Detail, [vec![0; PADDING_KEY], number.to_be_bytes().to_vec()].concat());
         }
         commit(batch)?;
         flush()?;
