@@ -83,8 +83,8 @@ pub struct Core {
     traffic: Arc<Traffic>,
 }
 
-/// How long a gateway that starts may wait for a layout before it opens the S3 port.
-const LAYOUT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a gateway that starts may wait for a layout and for the cluster's keys before it opens the S3 port.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts what lies below the ports: transport, gossip, domain, and the pass that converts and rotates.
 pub fn start(parts: Parts) -> Core {
@@ -267,7 +267,7 @@ pub async fn run(
             ports.stop.cancel();
             return Ok(());
         }
-        () = layout_known(&core) => {}
+        () = ready_to_serve(&core) => {}
     }
     if let Some(addr) = &config.k2v_api.api_bind_addr {
         let k2v = Arc::new(k2v(config, &core, &ports.stop));
@@ -381,13 +381,18 @@ fn is_local(addr: &str) -> bool {
     addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().to_canonical().is_loopback())
 }
 
-/// Waits for the first layout, so that a gateway that was restarted refuses no request for want of one; not for long: a
-/// new cluster has none, and a client is to be told so.
-async fn layout_known(core: &Core) {
-    let mut epochs = core.membership.cluster().epochs();
-    if tokio::time::timeout(LAYOUT_TIMEOUT, epochs.wait_for(|epoch| *epoch > 0)).await.is_err() {
+/// Waits for the layout and the keys, so that a gateway that has just started refuses no request for lack of them. The wait
+/// is bounded: a new cluster has no layout, and clients should be told so.
+async fn ready_to_serve(core: &Core) {
+    let (cluster, deadline) = (core.membership.cluster(), tokio::time::Instant::now() + START_TIMEOUT);
+    let mut epochs = cluster.epochs();
+    if tokio::time::timeout_at(deadline, epochs.wait_for(|epoch| *epoch > 0)).await.is_err() {
         tracing::warn!(
             "no layout received from a storage node yet, so S3 requests are refused. Check `storage_peers`; on a new cluster, apply a layout"
+        );
+    } else if tokio::time::timeout_at(deadline, cluster.keys_received()).await.is_err() {
+        tracing::warn!(
+            "the cluster's encryption keys have not arrived yet, so S3 requests are refused. Run `hayloft encryption` to see what to do"
         );
     }
 }

@@ -65,7 +65,9 @@ def files(top: pathlib.Path) -> dict[pathlib.Path, int]:
 
 @pytest.fixture
 def node(tmp_path: pathlib.Path) -> Node:
-    return Node(tmp_path)
+    # A cluster of the same test keeps its own `data` in `tmp_path`.
+    (tmp_path / "node").mkdir()
+    return Node(tmp_path / "node")
 
 
 @pytest.fixture(scope="module")

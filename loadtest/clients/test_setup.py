@@ -155,6 +155,7 @@ def test_three_machines_share_data_and_a_recovered_one_reads_it(new: NewMachine)
     created = first.init("--capacity", "1G")
     key, body = store(first)
     joined = lyon.join(first.invite("lyon", "--gateway"))
+    assert fetch(lyon, key) == body, "a gateway that has started has the keys"
     assert joined["reachable"] and joined["address"] == lyon.address and joined["clusterId"] == created["clusterId"]
     assert 0 < joined["capacity"] <= shutil.disk_usage(lyon.dir).total
     assert lyon.admin_token != first.admin_token

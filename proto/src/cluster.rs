@@ -382,6 +382,18 @@ impl Cluster {
         self.sealer.keys(self.pool.trust(), self.planted.get().copied().unwrap_or_default())
     }
 
+    /// Completes when [`Cluster::keys`] succeeds. A gateway that has just joined waits for another to share them.
+    pub async fn keys_received(&self) {
+        let trust = self.pool.trust();
+        loop {
+            let digest = trust.digest();
+            if self.keys().is_ok() {
+                return;
+            }
+            trust.roster_changed(digest).await;
+        }
+    }
+
     pub fn key_state(&self) -> KeyState {
         self.pool.trust().key_state()
     }

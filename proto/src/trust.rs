@@ -162,6 +162,11 @@ impl Trust {
             .await;
     }
 
+    /// Completes when the roster no longer has this digest.
+    pub(crate) async fn roster_changed(&self, known: Option<Hash>) {
+        self.state.wait_for(|state| state.digest() != known).await;
+    }
+
     /// Shares the cluster's keys with the gateways that have joined, if this member has them.
     pub(crate) fn share_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
         let Some((roster, key)) = self.roster().zip(self.key()) else { return Ok(()) };

@@ -132,9 +132,9 @@ pub enum NodeState {
 pub struct NodeHealth {
     pub id: NodeId,
     pub state: NodeState,
-    /// Its rows that the gateway that answers has rejected since it started.
-    #[serde(default)]
-    pub rejected_rows: u64,
+    /// How many of its rows the answering gateway has rejected since it started. Absent if none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected_rows: Option<u64>,
 }
 
 /// A connection that cannot be opened.

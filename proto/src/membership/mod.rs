@@ -32,7 +32,7 @@ use tokio::sync::{Notify, watch};
 
 /// Between two rounds with the same peer, give or take a quarter.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Between rounds while no storage node has answered yet.
+/// Between rounds while no storage node has answered yet, or the layout or a gateway's keys are missing.
 const EAGER_INTERVAL: Duration = Duration::from_millis(250);
 /// Between hurried rounds: what changes within it travels together.
 const GOSSIP_GAP: Duration = Duration::from_millis(20);
@@ -445,7 +445,9 @@ impl Membership {
             for info in self.others() {
                 self.poke(info.id);
             }
-            let eager = !self.answered.swap(false, Ordering::Relaxed) || self.cluster.layout().is_empty();
+            let eager = !self.answered.swap(false, Ordering::Relaxed)
+                || self.cluster.layout().is_empty()
+                || self.cluster.keys().is_err();
             let pause = self.jittered(if eager { EAGER_INTERVAL } else { INTERVAL });
             // Biased: all three lead to the same.
             tokio::select! { biased;

@@ -331,7 +331,10 @@ mod tests {
             health.problems[0].starts_with("Storage node n2 ") && health.advice[0].contains("the first node")
         );
         assert!(health.advice[1].contains("n2 (") && !health.advice[1].contains("--readmit"), "{health:?}");
-        assert_eq!(health.nodes.iter().map(|node| node.rejected_rows).collect::<Vec<_>>(), [2, 0, 2]);
+        assert_eq!(
+            health.nodes.iter().map(|node| node.rejected_rows).collect::<Vec<_>>(),
+            [Some(2), None, Some(2)]
+        );
         assert!(!format!("{health:?}").contains("diary"), "object names stay out of the event log");
         node(&mut facts, 2).removed = true;
         assert_eq!(problems(&facts).len(), 1);

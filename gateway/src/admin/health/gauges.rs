@@ -22,7 +22,7 @@ pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     gauges.refilling_nodes.set(gauge(refilling.count()));
     gauges.failed_links.set(gauge(health.failed_links.len()));
     for node in &health.nodes {
-        gauges.rejected_rows(&node.id.to_string()).set(node.rejected_rows);
+        gauges.rejected_rows(&node.id.to_string()).set(node.rejected_rows.unwrap_or(0));
     }
     if let Some(encryption) = &health.encryption {
         gauges.key_generation.set(encryption.generation.into());

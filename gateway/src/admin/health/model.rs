@@ -67,7 +67,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
             .unwrap_or(0),
     });
     let node = |(id, state): (NodeId, NodeState)| {
-        let rejected_rows = facts.encryption.rejections.get(&id).map_or(0, |rejections| rejections.count);
+        let rejected_rows = facts.encryption.rejections.get(&id).map(|rejections| rejections.count);
         NodeHealth { id, state, rejected_rows }
     };
     ClusterHealth {
