@@ -169,7 +169,14 @@ def test_a_node_that_lost_its_metadata_is_no_copy(site: Site) -> None:
     site.stop("lyon")
     (site.dir / "lyon/meta/db").rename(site.dir / "lyon/meta/db.broken")
     site.start("lyon")
-    wait_for(lambda: site.health()["storageNodesUp"] == 3 and not site.health().get("failedLinks"))
+
+    def has_reported() -> bool:
+        """A node is connected a moment before the gateway has its report."""
+        health = site.health()
+        is_silent = any("has not reported" in problem for problem in health["problems"])
+        return health["storageNodesUp"] == 3 and not health.get("failedLinks") and not is_silent
+
+    wait_for(has_reported)
     health = site.health()
     assert (health["status"], health["partitionsAllOk"]) == ("degraded", 0)
     assert (health["redundancy"]["copies"], health["redundancy"]["zoneFailuresTolerated"]) == (2, 0)
