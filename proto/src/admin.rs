@@ -7,6 +7,7 @@
 mod access;
 mod encryption;
 mod event;
+mod feed;
 mod health;
 mod layout;
 mod object;
@@ -16,11 +17,13 @@ mod origin;
 mod overview;
 mod roster;
 mod statistics;
+mod target;
 mod token;
 
 pub use access::*;
 pub use encryption::*;
 pub use event::*;
+pub use feed::*;
 use hayloft_common::id::{BucketId, NodeId};
 pub use health::*;
 pub use layout::*;
@@ -33,6 +36,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use statistics::*;
 use std::collections::BTreeMap;
+pub use target::*;
 pub use token::*;
 
 macro_rules! endpoints {
@@ -128,6 +132,16 @@ endpoints! {
     VerifyBucketOrigin POST,
     RemoveBucketOrigin POST,
     ExportObjects POST,
+    ListTargets GET,
+    GetTargetInfo GET,
+    CreateTarget POST,
+    UpdateTarget POST,
+    DeleteTarget POST,
+    TestTarget POST,
+    ListBucketFeeds GET,
+    GetBucketFeed GET,
+    UpdateBucketFeed POST,
+    SkipFeedEvents POST,
 }
 
 impl Endpoint {

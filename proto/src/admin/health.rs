@@ -1,6 +1,6 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
-use super::EncryptionStatus;
+use super::{BucketFeed, EncryptionStatus};
 use hayloft_common::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -65,6 +65,9 @@ pub struct ClusterHealth {
     /// *Extension*; absent before release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionStatus>,
+    /// *Extension*: the buckets with notifications or replication, as last surveyed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub feeds: Vec<BucketFeed>,
 }
 
 /// How many copies there are, and how many failures they cover.

@@ -50,6 +50,9 @@ const EVENT_LIMIT: Parameter =
 const BEFORE: Parameter = optional("before", "string", "The `next` of the previous response.");
 const RECHECK: Parameter =
     optional("recheck", "boolean", "Make a blocked conversion check now whether it can continue.");
+const TARGET: Parameter = required("name", "The target's name.");
+const FORCE: Parameter =
+    optional("force", "boolean", "Proceed although buckets use the target. Their deliveries then fail.");
 const NODE: Parameter = optional(
     "node",
     "string",
@@ -344,6 +347,49 @@ impl Operation {
                 Self::new::<api::ExportedObjects>("Migration", "Copy a bucket's objects to another store")
                     .body::<api::ExportObjects>()
             }
+            E::ListTargets => Self::new::<Vec<api::TargetInfo>>("Targets and feeds", "List the targets"),
+            E::GetTargetInfo => {
+                Self::new::<api::TargetInfo>("Targets and feeds", "Get a target").query(&[TARGET])
+            }
+            E::CreateTarget => Self::new::<api::TargetInfo>(
+                "Targets and feeds",
+                "Add a webhook or an S3 store; letting buckets use it needs the scope `ExportObjects`",
+            )
+            .query(&[TARGET])
+            .body::<api::TargetSettings>(),
+            E::UpdateTarget => Self::new::<api::TargetInfo>(
+                "Targets and feeds",
+                "Change a target; if buckets may use it, this needs the scope `ExportObjects`",
+            )
+            .query(&[TARGET, FORCE])
+            .body::<api::TargetSettings>(),
+            E::DeleteTarget => Self::new::<()>("Targets and feeds", "Delete a target that no bucket uses")
+                .query(&[TARGET, FORCE]),
+            E::TestTarget => Self::new::<api::TargetTest>(
+                "Targets and feeds",
+                "Send a test message to a webhook, or check access to an S3 store",
+            )
+            .query(&[TARGET])
+            .optional_body::<api::TestTarget>(),
+            E::ListBucketFeeds => Self::new::<Vec<api::BucketFeed>>(
+                "Targets and feeds",
+                "List the buckets that have notifications or replication, with their backlogs",
+            ),
+            E::GetBucketFeed => Self::new::<api::BucketFeed>(
+                "Targets and feeds",
+                "Get the subscribers and limits of a bucket's change feed",
+            )
+            .query(&[ID]),
+            E::UpdateBucketFeed => {
+                Self::new::<api::BucketFeed>("Targets and feeds", "Set the limits of a bucket's change feed")
+                    .query(&[ID])
+                    .body::<api::UpdateBucketFeed>()
+            }
+            E::SkipFeedEvents => Self::new::<api::SkippedEvents>(
+                "Targets and feeds",
+                "Drop notifications that a webhook does not accept",
+            )
+            .body::<api::SkipFeedEvents>(),
         }
     }
 }

@@ -1,0 +1,93 @@
+//! The change feeds of buckets and their subscribers (*extension*).
+
+use hayloft_common::id::BucketId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// An entry of ListBucketFeeds, and the response of GetBucketFeed and UpdateBucketFeed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BucketFeed {
+    pub bucket_id: BucketId,
+    /// Its first global alias, or else its ID.
+    pub bucket: String,
+    /// How long an undelivered event is kept.
+    pub keep_secs: u64,
+    /// How many undelivered events are kept.
+    pub max_events: u64,
+    pub subscribers: Vec<FeedSubscriber>,
+}
+
+/// What a subscriber does with events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum SubscriberKind {
+    Notification,
+    Replication,
+}
+
+/// The notifications of one bucket to one target, or its replication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FeedSubscriber {
+    pub kind: SubscriberKind,
+    /// The target's name.
+    pub target: String,
+    /// Events that it has not processed yet, including those that its filters will pass over.
+    pub backlog: u64,
+    /// Counting stopped at `backlog`: there are more.
+    pub backlog_capped: bool,
+    /// The age of the oldest of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_secs: Option<u64>,
+    /// For how long deliveries have been failing. Absent while they succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_secs: Option<u64>,
+    /// Why they fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// Events were dropped at the feed's limits before it had processed them.
+    pub lost_events: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<ReplicationProgress>,
+}
+
+/// The state of a bucket's replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicationProgress {
+    /// The bucket in the other store.
+    pub remote_bucket: String,
+    /// Both listings are being compared: for the first copy, after lost events, or as a periodic check.
+    pub comparing: bool,
+    /// When the last full comparison ended. Absent until the first copy is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compared_at: Option<String>,
+}
+
+/// Request of UpdateBucketFeed, which takes `?id=`; omitted fields stay unchanged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UpdateBucketFeed {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_secs: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_events: Option<u64>,
+}
+
+/// Request of SkipFeedEvents: drops notifications that a webhook does not accept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SkipFeedEvents {
+    pub bucket_id: BucketId,
+    pub target: String,
+    /// Drop the whole backlog instead of its oldest event.
+    #[serde(default)]
+    pub all: bool,
+}
+
+/// Response of SkipFeedEvents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SkippedEvents {
+    pub skipped: u64,
+}

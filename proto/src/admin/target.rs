@@ -1,0 +1,137 @@
+//! Targets (*extension*): the webhooks and S3 stores to which gateways send notifications, alerts and replicas.
+
+use hayloft_common::id::BucketId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// What is at a target's address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum TargetKind {
+    /// Receives notifications and alerts.
+    Webhook,
+    /// Another S3 store, which receives replicas.
+    S3,
+}
+
+/// The body of a webhook's requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum WebhookFormat {
+    /// JSON: S3's event records.
+    #[default]
+    S3,
+    /// Plain text, as ntfy takes it.
+    Text,
+    /// JSON with the message in `text`, for Slack and Mattermost.
+    Slack,
+    /// JSON with the message in `content`.
+    Discord,
+}
+
+/// A bucket that is named in a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TargetBucket {
+    pub id: BucketId,
+    /// Its first global alias, or else its ID.
+    pub name: String,
+}
+
+/// An entry of ListTargets, and the response of GetTargetInfo, CreateTarget and UpdateTarget. It holds no secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TargetInfo {
+    pub name: String,
+    pub kind: TargetKind,
+    /// Scheme, host and port. A path or query is shown as `/...`, because the secret of a chat webhook is in its path.
+    pub address: String,
+    /// What a bucket's notification or replication configuration calls this target.
+    pub arn: String,
+    /// Webhooks only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<WebhookFormat>,
+    /// The webhook is called with a bearer token.
+    pub has_token: bool,
+    /// The webhook receives health alerts.
+    pub alerts: bool,
+    /// S3 stores only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// S3 stores only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_key_id: Option<String>,
+    pub virtual_host: bool,
+    pub has_ca_certificates: bool,
+    /// Every bucket may use it, whatever `buckets` says.
+    pub all_buckets: bool,
+    /// The buckets that may use it.
+    pub buckets: Vec<TargetBucket>,
+    /// The buckets whose notification or replication configuration names it.
+    pub used_by: Vec<TargetBucket>,
+}
+
+/// Request of CreateTarget and UpdateTarget, which take `?name=`. In an update, omitted fields stay unchanged.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TargetSettings {
+    /// The URL of a webhook. A new target needs either this or `endpoint`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<String>,
+    /// The webhook's bearer token. An empty string removes it. It is required again when the webhook moves to another host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<WebhookFormat>,
+    /// Send health alerts to the webhook.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alerts: Option<bool>,
+    /// The address of an S3 store: `https://HOST[:PORT]`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// `us-east-1` by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access_key_id: Option<String>,
+    /// It is required again when `endpoint` or `accessKeyId` changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_access_key: Option<String>,
+    /// Address buckets as `BUCKET.HOST` instead of `HOST/BUCKET`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_host: Option<bool>,
+    /// PEM certificates to trust instead of the gateway machine's authorities. An empty string removes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_certificates: Option<String>,
+    /// Replaces the list of buckets that may use the target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub buckets: Option<Vec<BucketId>>,
+    /// Let every bucket use the target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub all_buckets: Option<bool>,
+}
+
+impl fmt::Debug for TargetSettings {
+    /// Without the secrets and the webhook's URL, which may hold one.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TargetSettings").field("endpoint", &self.endpoint).finish_non_exhaustive()
+    }
+}
+
+/// Request of TestTarget, which takes `?name=`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TestTarget {
+    /// For an S3 store: the bucket there to test. By default, those that are replicated to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remote_bucket: Option<String>,
+}
+
+/// Response of TestTarget. A target that fails the test is no error of the call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TargetTest {
+    pub success: bool,
+    /// What was tried and what happened, for people.
+    pub message: String,
+}
