@@ -3,7 +3,7 @@
 //!
 //! Imports go downwards only: `client history` ← `check` ← `workload`; `client report workload` ← `load`;
 //! `cluster load` ← `bench`; `cluster workload` ← `testbed` ← `crash scenario chaos`;
-//! `testbed peer` ← `wan`; `bench testbed peer` ← `beside`;
+//! `testbed peer` ← `wan feed`; `bench testbed peer` ← `beside`;
 //! `client history check workload` ← `sim`.
 
 pub mod bench;
@@ -13,6 +13,7 @@ pub mod check;
 pub mod client;
 pub mod cluster;
 pub mod crash;
+pub mod feed;
 pub mod history;
 pub mod load;
 mod peer;

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use clap::{Parser, Subcommand};
 use hayloft_common::env::Env;
-use hayloft_loadtest::{bench, beside, chaos, crash, race, scenario, sim, wan};
+use hayloft_loadtest::{bench, beside, chaos, crash, feed, race, scenario, sim, wan};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -32,6 +32,10 @@ enum Command {
     /// Let many clients race for one object by conditional writes, while the cluster is mistreated: one winner each time,
     /// counters that count, and how fair a hot key is.
     Race(Box<race::RaceArgs>),
+    /// Write while daemons are killed and a webhook receiver is down, then check that no event is missing and that the replica is equal.
+    Feed(Box<feed::FeedArgs>),
+    /// Measure the change feed: CPU per write, webhook latency, backlog drain rate and lock handover.
+    FeedBench(Box<feed::FeedBenchArgs>),
     /// Named disasters and changes on clusters of real processes, with figures.
     Scenario(Box<scenario::ScenarioArgs>),
     /// Run workloads and faults on an emulated wide-area network of real processes (needs root).
@@ -71,6 +75,8 @@ fn run(command: Command) -> Result<()> {
         Command::Crash(args) => real()?.block_on(breakable(crash::run(&env, &args))),
         Command::Chaos(args) => real()?.block_on(breakable(chaos::run(&env, &args))),
         Command::Race(args) => real()?.block_on(breakable(race::run(&env, &args))),
+        Command::Feed(args) => real()?.block_on(breakable(feed::run(&env, &args))),
+        Command::FeedBench(args) => real()?.block_on(breakable(feed::run_bench(&env, &args))),
         Command::Scenario(args) => real()?.block_on(breakable(scenario::run(&env, &args))),
         Command::Wan(args) => real()?.block_on(breakable(wan::run(&env, &args))),
         Command::WanPage(args) => wan::run_page(&args),
