@@ -3,6 +3,7 @@
 mod buckets;
 pub(crate) mod cache;
 pub(crate) mod encryption;
+mod feed;
 mod keys;
 pub(crate) mod known;
 pub(crate) mod lease;
@@ -11,6 +12,8 @@ mod quota;
 mod refresh;
 mod settings;
 mod snapshots;
+pub(crate) mod subscribers;
+mod targets;
 pub(crate) mod tokens;
 pub(crate) mod types;
 pub(crate) mod usage;
@@ -21,6 +24,7 @@ use crate::rows::Rows;
 use crate::rows::read::Reading;
 use cache::Aged;
 use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::Targets;
 use hayloft_common::schema::{AdminTokenRow, BucketRow, KeyId, KeyRow, Row, control_partition_key};
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
@@ -43,6 +47,10 @@ pub struct Control {
     disks_are_encrypted: bool,
     /// See [`Control::wait_for_work`].
     work_came: Notify,
+    subscribers_changed: Notify,
+    last_targets: parking_lot::Mutex<Targets>,
+    /// Held while this gateway changes a target.
+    target_changes: tokio::sync::Mutex<()>,
 }
 
 impl Control {
@@ -61,6 +69,9 @@ impl Control {
             index_shards: config.index_shards,
             disks_are_encrypted: config.disks_are_encrypted,
             work_came: Notify::new(),
+            subscribers_changed: Notify::new(),
+            last_targets: parking_lot::Mutex::default(),
+            target_changes: tokio::sync::Mutex::default(),
         });
         control.keep_fresh();
         control

@@ -1,20 +1,28 @@
 //! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
 //! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
-//! that some member of the cluster is too old for is refused here, whichever API it came through.
+//! that some member of the cluster is too old for is refused here, whichever API it came through. So is one that names
+//! a target which the bucket may not use.
 
 use super::Control;
 use super::known::Settings;
+use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crdt::Lww;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::setting::{self, BucketEncryption, Lifecycle, Origin, Setting};
+use hayloft_common::schema::setting::number::TARGETS;
+use hayloft_common::schema::setting::{self, BucketEncryption, Lifecycle, Notification, Origin, Setting};
 use hayloft_common::schema::{SettingsRow, TableId, control_partition_key};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// S3 removes a bucket's notifications by writing an empty configuration.
+fn is_empty_notification(number: u16, json: &[u8]) -> bool {
+    number == Notification::NUMBER && serde_json::from_slice::<Notification>(json).is_ok_and(|n| n.is_empty())
+}
 
 impl Control {
     /// The settings in force, from the cache if possible.
@@ -91,6 +99,7 @@ impl Control {
         document: Option<Vec<u8>>,
     ) -> Result<(), DomainError> {
         self.require(Capability::BucketSettings)?;
+        let document = document.filter(|json| !is_empty_notification(number, json));
         let known = self.read_settings(bucket).await?;
         let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
         self.require_to_replace(&known.row, number, needed)?;
@@ -101,7 +110,7 @@ impl Control {
             return Ok(());
         }
         *have = Lww::new(self.rows.clock.above(have.stamp), document);
-        let next = Settings::from(settings);
+        let mut next = Settings::from(settings);
         known.check_next(&next)?;
         if number == BucketEncryption::NUMBER
             && let Some(setting) = next.get::<BucketEncryption>()?
@@ -109,8 +118,15 @@ impl Control {
             self.check_default_encryption(&setting)
                 .map_err(|error| DomainError::InvalidArgument { reason: error.to_string() })?;
         }
+        let subscribers = SubscriberKind::of_setting(number);
+        if let Some(kind) = subscribers {
+            self.subscribe(kind, &known, &mut next).await?;
+        }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
+        if subscribers.is_some() || number == TARGETS {
+            self.announce_subscriber_change();
+        }
         if [Lifecycle::NUMBER, Origin::NUMBER].contains(&number) {
             self.work_came.notify_waiters();
         }

@@ -1,0 +1,130 @@
+//! The operator's view of subscribers, and skipping events. Both work on any gateway, whichever holds the leases.
+
+use super::manager::leases;
+use super::subscription::Status;
+use super::{Subscriber, SubscriberKind};
+use crate::domain::{Control, DomainError, Gateway};
+use crate::feed::Shard;
+use crate::rows::all;
+use hayloft_common::schema::feed::Cursor;
+use hayloft_common::schema::setting::Targets;
+use hayloft_common::schema::{BucketRow, SettingsRow};
+
+/// A backlog is counted up to this many events in each shard, because counting reads them.
+pub const BACKLOG_LIMIT: u64 = 100_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriberState {
+    pub subscriber: Subscriber,
+    /// Events after the cursor. Includes those that the filters will exclude, and those that have passed a failing event.
+    pub backlog: u64,
+    /// The backlog is larger than was counted.
+    pub is_capped: bool,
+    /// When the oldest event of the backlog happened.
+    pub oldest_ms: Option<u64>,
+    /// Events were trimmed before delivery, and the gap has not been handled yet.
+    pub is_lost: bool,
+    /// Whether the target exists and allows the bucket. If not, nothing is delivered and `error` says why.
+    pub is_allowed: bool,
+    pub error: Option<String>,
+    pub failing_since_ms: Option<u64>,
+}
+
+/// Which events [`skip`] drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Skip {
+    /// The oldest undelivered event, if it is failing, and any others at the same position in the feed.
+    Oldest,
+    /// The whole backlog.
+    All,
+}
+
+/// The state of each subscriber that a bucket's settings define.
+pub async fn subscriber_states(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    settings: &SettingsRow,
+    targets: &Targets,
+) -> Result<Vec<SubscriberState>, DomainError> {
+    let mut states = Vec::new();
+    for subscriber in Control::subscribers_of(settings)? {
+        states.push(state_of(gateway, bucket, subscriber, targets));
+    }
+    all(states).await
+}
+
+async fn stored_cursor(gateway: &Gateway, shard: Shard, name: &str) -> Result<Cursor, DomainError> {
+    Ok(gateway.feed.cursor(shard, name).await?.unwrap_or_default())
+}
+
+async fn state_of(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    subscriber: Subscriber,
+    targets: &Targets,
+) -> Result<SubscriberState, DomainError> {
+    let name = subscriber.name();
+    let (mut backlogs, mut statuses) = (Vec::new(), Vec::new());
+    for shards in leases(bucket, subscriber.kind) {
+        let name = name.as_str();
+        statuses.push(Status::read(gateway, shards[0], name));
+        for shard in shards {
+            backlogs.push(async move {
+                gateway.feed.backlog(shard, stored_cursor(gateway, shard, name).await?, BACKLOG_LIMIT).await
+            });
+        }
+    }
+    let (backlogs, statuses) = futures::try_join!(all(backlogs), all(statuses))?;
+    let failing = statuses.iter().filter(|status| status.error.is_some()).min_by_key(|s| s.failing_since_ms);
+    let refusal = subscriber.resolve(targets, bucket.id).err();
+    Ok(SubscriberState {
+        backlog: backlogs.iter().map(|backlog| backlog.events).sum(),
+        is_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
+        oldest_ms: backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min(),
+        is_lost: backlogs.iter().any(|backlog| backlog.is_lost),
+        is_allowed: refusal.is_none(),
+        error: refusal.map(|error| error.to_string()).or_else(|| failing?.error.clone()),
+        failing_since_ms: failing.and_then(|status| status.failing_since_ms),
+        subscriber,
+    })
+}
+
+/// Drops events that wait for a webhook, by raising the stored cursor. The worker notices that within seconds.
+///
+/// Returns the size of the dropped backlog, or for [`Skip::Oldest`] 1, or 0 if no event is failing.
+pub async fn skip(
+    gateway: &Gateway,
+    bucket: &BucketRow,
+    target: &str,
+    what: Skip,
+) -> Result<u64, DomainError> {
+    let subscriber = Subscriber { kind: SubscriberKind::Notification, target: target.to_owned() };
+    let settings = gateway.control.read_settings(bucket.id).await?;
+    if !Control::subscribers_of(&settings.row)?.contains(&subscriber) {
+        let reason = format!(
+            "the bucket sends no notifications to `{target}`. Only a webhook's events can be skipped: a replica would be \
+             left incomplete"
+        );
+        return Err(DomainError::InvalidArgument { reason });
+    }
+    let name = subscriber.name();
+    if what == Skip::All {
+        let dropped = state_of(gateway, bucket, subscriber, &Targets::default()).await?.backlog;
+        gateway.control.start_at_end(bucket.id, &[name]).await?;
+        return Ok(dropped);
+    }
+    let mut failing = Vec::new();
+    for shard in Shard::all(bucket) {
+        // The status lags: it can still name an event that was delivered or skipped since.
+        if let Some(cursor) = Status::read(gateway, shard, &name).await?.skip_to
+            && cursor > stored_cursor(gateway, shard, &name).await?
+        {
+            failing.push((shard, cursor));
+        }
+    }
+    let Some((shard, cursor)) = failing.into_iter().min_by_key(|(_, cursor)| cursor.date) else {
+        return Ok(0);
+    };
+    gateway.feed.advance(shard, &name, cursor).await?;
+    Ok(1)
+}
