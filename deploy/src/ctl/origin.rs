@@ -1,4 +1,4 @@
-//! `hayloft bucket origin` and `hayloft bucket export`: migration from another S3 store while the bucket is in use, and export to one.
+//! `hayloft bucket origin`, `export` and `verify`: migration from another S3 store, export to one, and the check of a replica.
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::report::{Report, fields};
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use hayloft_common::config::{read_secret_file, size::human_size};
 use hayloft_proto::admin::{
     BucketOrigin, Comparison, Endpoint, ExportObjects, ExportedObjects, OtherStore, RemoveBucketOrigin,
-    SetBucketOrigin, VerifyBucketOrigin,
+    ReplicaComparison, SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ use std::time::Duration;
 const NAMED: usize = 50;
 /// Rounds that may send the same version of an object before the export gives up.
 const MAX_REPEATS: usize = 3;
-/// Between two rounds of `export --follow` that found nothing to do.
+/// Between two rounds of `export --follow` that found nothing to do, in a cluster that has no change feed yet.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// Migrate a bucket from another S3 store while it is in use.
@@ -100,7 +100,7 @@ fn secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>>
 }
 
 /// The certificates of a PEM file. A private key in the same file must not be sent to the cluster.
-fn certificates(path: &Path) -> anyhow::Result<String> {
+pub(super) fn certificates(path: &Path) -> anyhow::Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -148,6 +148,16 @@ pub struct ExportOptions {
     /// Confirm the export; without this the changes are only counted
     #[arg(long)]
     yes: bool,
+}
+
+/// Compare a bucket with its replica.
+#[derive(Args, Debug)]
+pub struct VerifyOptions {
+    /// Name or id of the bucket
+    bucket: String,
+    /// Also download every object from both sides and compare the contents
+    #[arg(long)]
+    deep: bool,
 }
 
 pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Result<Report> {
@@ -220,6 +230,15 @@ fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<
     Ok(next)
 }
 
+/// The section that lists differences, and their number.
+fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
+    let count = missing.len() + different.len();
+    let missing = missing.iter().map(|key| format!("{key}: is missing {place}"));
+    let mut lines: Vec<String> = missing.chain(different.iter().cloned()).take(NAMED).collect();
+    lines.extend((count > NAMED).then(|| format!("and {} more: --json lists them all", count - NAMED)));
+    (section("Differences", &lines), count)
+}
+
 async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Report> {
     let (_, info) = find_bucket(client, bucket).await?;
     let (client, mut request) =
@@ -233,10 +252,7 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
             break;
         }
     }
-    let missing = all.missing.iter().map(|key| format!("{key}: is missing here"));
-    let mut differences: Vec<String> = missing.chain(all.different.iter().cloned()).take(NAMED).collect();
-    let count = all.missing.len() + all.different.len();
-    differences.extend((count > NAMED).then(|| format!("and {} more: --json lists them all", count - NAMED)));
+    let (differences, count) = differences(&all.missing, "here", &all.different);
     let verdict = match (count, all.warnings.is_empty()) {
         (0, true) => {
             format!("PASSED. Nothing is missing. Finish with `hayloft bucket origin remove {bucket} --yes`.")
@@ -251,47 +267,117 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
         all.same,
         all.newer,
         all.only_here,
-        section("Differences", &differences),
+        differences,
         section("Warnings", &all.warnings),
     );
     let refusal = (count > 0).then(|| format!("{count} objects or versions are missing or differ"));
     Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
 }
 
-pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::Result<Report> {
-    let (_, info) = find_exact_bucket(client, &options.bucket).await?;
-    let to = options.store.read(&options.bucket)?;
-    let (client, mut sum, mut warnings) =
-        (client.without_timeout(), ExportedObjects::default(), BTreeSet::new());
-    let (mut previous, mut repeats) = (None, 0);
+pub(super) async fn verify_replica(client: &Client, options: &VerifyOptions) -> anyhow::Result<Report> {
+    let (_, info) = find_bucket(client, &options.bucket).await?;
+    let mut request = VerifyReplica { bucket_id: info.id, deep: options.deep, after: None };
+    let (client, mut all, mut cursors) =
+        (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
     loop {
-        let mut request = ExportObjects {
-            bucket_id: info.id,
-            to: to.clone(),
-            delete: options.delete,
-            dry_run: !options.yes,
-            after: None,
-        };
-        let (mut round, mut cursors) = (ExportedObjects::default(), BTreeSet::new());
+        let json = client.post(Endpoint::VerifyReplica, &[], &request).await?;
+        all.add(read(Endpoint::VerifyReplica, &json)?);
+        request.after = advance(&mut cursors, all.next.take())?;
+        if request.after.is_none() {
+            break;
+        }
+    }
+    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
+    let verdict = if count == 0 {
+        "PASSED.".to_owned()
+    } else {
+        format!(
+            "FAILED. Check with `hayloft bucket feed {}` whether changes are still waiting.",
+            options.bucket
+        )
+    };
+    let text = format!(
+        "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n{differences}\nVerdict: {verdict}\n",
+        all.same, all.changed, all.extra,
+    );
+    let refusal = (count > 0).then(|| format!("{count} objects are missing or differ"));
+    Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
+}
+
+/// The calls of one `bucket export`.
+struct Exporter {
+    client: Client,
+    /// The request for the first page of a round.
+    request: ExportObjects,
+    warnings: BTreeSet<String>,
+}
+
+impl Exporter {
+    async fn call(&mut self, request: &ExportObjects) -> anyhow::Result<ExportedObjects> {
+        let json = self.client.post(Endpoint::ExportObjects, &[], request).await?;
+        let page: ExportedObjects = read(Endpoint::ExportObjects, &json)?;
+        for warning in &page.warnings {
+            // With --follow there is no final report to put it in.
+            if self.warnings.insert(warning.clone()) && request.follow {
+                eprintln!("Warning: {}", shown(warning));
+            }
+        }
+        Ok(page)
+    }
+
+    /// Compares both listings once, and exports what differs.
+    async fn round(&mut self) -> anyhow::Result<ExportedObjects> {
+        let (mut request, mut round, mut cursors) =
+            (self.request.clone(), ExportedObjects::default(), BTreeSet::new());
         loop {
-            let json = client.post(Endpoint::ExportObjects, &[], &request).await?;
-            let page: ExportedObjects = read(Endpoint::ExportObjects, &json)?;
+            let page = self.call(&request).await?;
             round.copied += page.copied;
             round.bytes += page.bytes;
             round.deleted += page.deleted;
             round.same += page.same;
             round.first_sent = round.first_sent.or(page.first_sent);
-            for warning in page.warnings {
-                // With --follow there is no final report to put it in.
-                if warnings.insert(warning.clone()) && options.follow {
-                    eprintln!("Warning: {}", shown(&warning));
-                }
-            }
+            round.feed_position = round.feed_position.or(page.feed_position);
             request.after = advance(&mut cursors, page.next)?;
             if request.after.is_none() {
-                break;
+                return Ok(round);
             }
         }
+    }
+
+    /// Exports the changes that the feed names, until a response has no position.
+    async fn follow(&mut self, position: String) -> anyhow::Result<()> {
+        let mut request = ExportObjects { changes_after: Some(position), ..self.request.clone() };
+        let mut was_idle = false;
+        while request.changes_after.is_some() {
+            let done = self.call(&request).await?;
+            let is_idle = done.copied + done.deleted + done.same == 0;
+            if !is_idle {
+                eprintln!("Changes: {}", line(&done, true).trim_end());
+            } else if !was_idle && done.feed_position.is_some() {
+                eprintln!("Waiting for changes.");
+            }
+            (was_idle, request.changes_after) = (is_idle, done.feed_position);
+        }
+        eprintln!("The change feed cannot be continued. Comparing both listings again.");
+        Ok(())
+    }
+}
+
+pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::Result<Report> {
+    let (_, info) = find_exact_bucket(client, &options.bucket).await?;
+    let request = ExportObjects {
+        bucket_id: info.id,
+        to: options.store.read(&options.bucket)?,
+        delete: options.delete,
+        dry_run: !options.yes,
+        after: None,
+        follow: options.follow && options.yes,
+        changes_after: None,
+    };
+    let mut exporter = Exporter { client: client.without_timeout(), request, warnings: BTreeSet::new() };
+    let (mut sum, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
+    loop {
+        let round = exporter.round().await?;
         let is_equal = round.copied + round.deleted == 0;
         sum.copied += round.copied;
         sum.bytes += round.bytes;
@@ -310,12 +396,15 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
         }
         previous.clone_from(&round.first_sent);
         eprintln!("This round: {}", line(&round, true).trim_end());
-        if is_equal {
+        if let Some(position) = round.feed_position {
+            exporter.follow(position).await?;
+            previous = None;
+        } else if is_equal {
             tokio::time::sleep(PAUSE).await;
         }
     }
-    let mut text = line(&sum, options.yes) + &section("Warnings", &warnings);
-    sum.warnings.extend(warnings);
+    let mut text = line(&sum, options.yes) + &section("Warnings", &exporter.warnings);
+    sum.warnings.extend(exporter.warnings);
     if !options.yes {
         text += "Nothing is done yet: repeat the command with --yes to do it.\n";
     }

@@ -1,13 +1,14 @@
-//! The admin endpoints of migration and export.
+//! The admin endpoints of migration and export, and the verification of a replica.
 
 use super::buckets::bucket_id;
 use super::{Admin, AdminError, Call};
+use crate::delivery::replicate;
 use crate::domain::{Bucket, DomainError};
 use crate::migration::{Depth, MigrationError, export, origin, verify};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
-    BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, SetBucketOrigin,
-    VerifyBucketOrigin,
+    BucketOrigin, Comparison, ExportObjects, ExportedObjects, RemoveBucketOrigin, ReplicaComparison,
+    SetBucketOrigin, VerifyBucketOrigin, VerifyReplica,
 };
 use http::StatusCode;
 use std::sync::Arc;
@@ -54,6 +55,14 @@ impl Admin {
         let bucket = self.bucket(request.bucket_id).await?;
         let depth = if request.deep { Depth::Contents } else { Depth::Attributes };
         Ok(verify::step(&self.gateway, &bucket, depth, request.after).await?)
+    }
+
+    pub(super) async fn verify_replica(
+        &self,
+        request: VerifyReplica,
+    ) -> Result<ReplicaComparison, AdminError> {
+        let bucket = self.bucket(request.bucket_id).await?;
+        Ok(replicate::verify(&self.gateway, bucket, request.deep, request.after).await?)
     }
 
     pub(super) async fn export(&self, request: ExportObjects) -> Result<ExportedObjects, AdminError> {

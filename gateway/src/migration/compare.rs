@@ -43,11 +43,11 @@ pub(super) struct Comparer<'a> {
 }
 
 /// The headers that clients get back with an object.
-fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
+pub(super) fn user_headers(metadata: &ObjectMetadata) -> BTreeSet<(&str, &str)> {
     metadata.headers().filter(|pair| pair.0 != SOURCE && *pair != ("content-type", DEFAULT_TYPE)).collect()
 }
 
-fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
+pub(super) fn tags(metadata: &ObjectMetadata) -> BTreeSet<(String, String)> {
     metadata.tags().tags.into_iter().map(|tag| (tag.key, tag.value)).collect()
 }
 
@@ -73,7 +73,7 @@ fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> V
     found
 }
 
-async fn digest(mut content: Content) -> Result<[u8; 32], DomainError> {
+pub(super) async fn digest(mut content: Content) -> Result<[u8; 32], DomainError> {
     let mut hash = Sha256::new();
     while let Some(piece) = content.try_next().await? {
         hash.update(&piece);

@@ -1,25 +1,24 @@
 //! Makes a bucket of another store equal to one here: first uploads what differs, then deletes what was deleted here.
 //!
-//! Each phase follows one side's listing and looks the keys up on the other side, so key order does not matter.
+//! Each phase follows one side's listing and looks the keys up on the other side, so key order does not matter. After such a
+//! round, `--follow` exports only the keys that the change feed names.
 
+use super::copier::{Copier, Update, is_unchanged};
 use super::cursor::{Cursor, start};
+use super::follow;
 use super::origin::setting_of;
 use crate::domain::{
-    Bucket, Content, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, Origin,
-    RemoteBucket, Upload, VersioningMode,
+    Bucket, DomainError, Gateway, ListRequest, ListStart, ObjectEntry, ObjectHead, VersioningMode,
 };
 use crate::limits::FAN_OUT;
 use crate::overlay::local::{current, versions_of};
 use crate::overlay::remote::unexpected;
-use futures::stream;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::stream::{self, StreamExt as _};
 use hayloft_common::schema::{ObjectVersion, setting};
 use hayloft_proto::admin::{ExportObjects, ExportedObjects, SentObject};
-use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 
 /// Objects that one call handles.
@@ -93,17 +92,26 @@ pub async fn step(
     bucket: &Arc<Bucket>,
     request: ExportObjects,
 ) -> Result<ExportedObjects, DomainError> {
-    let ExportObjects { to, delete, dry_run, after, .. } = request;
+    let ExportObjects { to, delete, dry_run, after, follow, changes_after, .. } = request;
+    if dry_run && (follow || changes_after.is_some()) {
+        return Err(DomainError::InvalidArgument { reason: "a dry run cannot follow changes".into() });
+    }
     let to = setting_of(to)?;
     let other = gateway.overlay.connect(&to)?;
-    let origin = gateway.overlay.origin_in(&*gateway.control.read_settings(bucket.id()).await?)?;
-    let origin = origin.filter(|origin| origin.is_at(&to));
-    let export =
-        Export { gateway, bucket, other: &*other, origin, delete, dry_run, warnings: Mutex::default() };
-    if gateway.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled {
+    let copier = Copier::new(gateway, bucket.clone(), to, other);
+    let export = Export { gateway, bucket, copier, delete, dry_run, warnings: Mutex::default() };
+    // This read also refreshes the cache from which the copier takes the bucket's origin.
+    if gateway.control.read_settings(bucket.id()).await?.versioning_mode()? == VersioningMode::Enabled {
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
-    let done = export.page(Cursor::read(after)).await?;
+    let done = if let Some(position) = changes_after {
+        export.changes(&position).await?
+    } else {
+        // The position is taken before the listing, so that every write is in one of the two.
+        let feed_position =
+            if follow && after.is_none() { follow::open(gateway, bucket).await? } else { None };
+        ExportedObjects { feed_position, ..export.page(Cursor::read(after)).await? }
+    };
     Ok(ExportedObjects {
         warnings: export.warnings.into_inner().into_iter().map(str::to_owned).collect(),
         ..done
@@ -113,9 +121,7 @@ pub async fn step(
 struct Export<'a> {
     gateway: &'a Gateway,
     bucket: &'a Arc<Bucket>,
-    other: &'a dyn RemoteBucket,
-    /// Set if the other store is the bucket's origin. Later writes there are then in no other place.
-    origin: Option<Origin>,
+    copier: Copier,
     delete: bool,
     dry_run: bool,
     warnings: Mutex<BTreeSet<&'static str>>,
@@ -136,7 +142,7 @@ impl Export<'_> {
                 }
             }
             Phase::Delete { token } => {
-                let page = self.other.page("", &start(token, &from), PAGE).await?;
+                let page = self.copier.other.page("", &start(token, &from), PAGE).await?;
                 done.deleted = self.delete_page(page.items().collect(), &mut failures).await?;
                 page.next.map(|token| Phase::Delete { token: Some(token) })
             }
@@ -148,6 +154,51 @@ impl Export<'_> {
             next: Cursor::write(from, next.map(|phase| State { phase, failures }))?,
             ..done
         })
+    }
+
+    /// Exports the keys that have changed after a position in the feed. After a gap, it returns no position.
+    async fn changes(&self, position: &str) -> Result<ExportedObjects, DomainError> {
+        let (mut done, mut failures, mut in_a_row) = (ExportedObjects::default(), Failures::default(), 0);
+        let Some(changes) = follow::changes(self.gateway, self.bucket, position).await? else {
+            return Ok(done);
+        };
+        let mut work = Vec::new();
+        for key in &changes.keys {
+            work.push(async move { (key, self.export_change(key).await) });
+        }
+        let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
+        while let Some((key, update)) = work.next().await {
+            in_a_row = if is_store_well(&update) { 0 } else { in_a_row + 1 };
+            match update {
+                Ok(Update::Sent { bytes }) => {
+                    done.copied += 1;
+                    done.bytes += bytes;
+                }
+                Ok(Update::Deleted) => done.deleted += 1,
+                Ok(Update::Nothing) => done.same += 1,
+                Err(error) => failures.add(key, &error),
+            }
+            if in_a_row == MAX_FAILURES_IN_A_ROW {
+                break;
+            }
+        }
+        if failures.count > 0 {
+            return Err(failures.error("The export was stopped"));
+        }
+        Ok(ExportedObjects { feed_position: Some(changes.position), ..done })
+    }
+
+    async fn export_change(&self, key: &str) -> Result<Update, DomainError> {
+        let Some(head) = self.head(key).await? else {
+            return if self.delete { self.copier.delete(key).await } else { Ok(Update::Nothing) };
+        };
+        self.note_omissions(&head);
+        let update = self.copier.update(key, &head).await;
+        // A client's concurrent write is no failure of the export, and has an event of its own.
+        if update.is_err() && !is_unchanged(Some(&head), self.head(key).await?.as_ref()) {
+            return Ok(Update::Sent { bytes: 0 });
+        }
+        update
     }
 
     /// Returns the last key of the page if there are more.
@@ -175,7 +226,7 @@ impl Export<'_> {
         let next =
             here.last_name(|entry| &entry.key).filter(|_| here.next.is_some() || here.entries.len() < listed);
         // This page usually holds the same keys and saves their lookups. It proves a key absent only if it is the whole listing.
-        let there = self.other.page("", &start, PAGE).await?;
+        let there = self.copier.other.page("", &start, PAGE).await?;
         let is_complete = start == ListStart::Beginning && there.next.is_none();
         let mut there: BTreeMap<_, _> =
             there.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect();
@@ -189,8 +240,7 @@ impl Export<'_> {
         }
         let (mut work, mut in_a_row) = (stream::iter(work).buffer_unordered(FAN_OUT), 0);
         while let Some((object, outcome)) = work.next().await {
-            let is_store_well = matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing));
-            in_a_row = if is_store_well { 0 } else { in_a_row + 1 };
+            in_a_row = if is_store_well(&outcome) { 0 } else { in_a_row + 1 };
             match outcome {
                 Ok(Outcome::Different { bytes }) => {
                     done.copied += 1;
@@ -221,22 +271,19 @@ impl Export<'_> {
         };
         let update = async {
             if let Some(theirs) = &theirs
-                && self.is_same(&ours, theirs).await?
+                && self.copier.is_same(&ours.key, &ours.version, theirs).await?
             {
                 return Ok(Outcome::Same);
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(Outcome::Gone) };
             // The gateway does not have the key of an SSE-C object. A dry run must report that too.
             head.verified_key()?;
-            if theirs.is_some()
-                && self.origin.as_ref().is_some_and(|origin| origin.mark_in(head.metadata()).is_some())
-            {
-                return Err(conflict("copied"));
+            if theirs.is_some() {
+                self.copier.check_overwrite(&head).await?;
             }
             self.note_omissions(&head);
             if !self.dry_run {
-                let content = |range| self.content(&ours.key, &head.version, range);
-                self.other.put(&ours.key, Upload { head: &head, content: &content }).await?;
+                self.copier.send(&ours.key, &head).await?;
             }
             Ok(Outcome::Different { bytes: ours.version.size })
         };
@@ -254,7 +301,7 @@ impl Export<'_> {
     async fn look_up(&self, key: &str) -> Result<Option<ObjectVersion>, DomainError> {
         let mut start = ListStart::Beginning;
         for _ in 0..LOOKUP_PAGES {
-            let page = self.other.page(key, &start, PAGE).await?;
+            let page = self.copier.other.page(key, &start, PAGE).await?;
             if let Some(entry) = page.items().find(|entry| entry.key == key) {
                 return Ok(Some(entry.version.clone()));
             }
@@ -264,25 +311,8 @@ impl Export<'_> {
         Ok(None)
     }
 
-    /// Dates play no part: the other store's date is that of the upload, by its own clock.
-    async fn is_same(&self, ours: &ObjectEntry, theirs: &ObjectVersion) -> Result<bool, DomainError> {
-        let ObjectEntry { key, version } = ours;
-        if version.size != theirs.size {
-            return Ok(false);
-        }
-        Ok(version.etag == theirs.etag
-            || self.other.is_copy_of(key, &version.etag).await?
-            || hex::encode(self.md5(key, version).await?) == theirs.etag)
-    }
-
     async fn head(&self, key: &str) -> Result<Option<ObjectHead>, DomainError> {
-        if !self.dry_run {
-            self.gateway.overlay.copy_up(self.bucket, key).await?;
-        }
-        match self.gateway.overlay.head(self.bucket, key, None, None).await {
-            Err(DomainError::NoSuchKey { .. }) => Ok(None),
-            head => head.map(Some),
-        }
+        if self.dry_run { self.copier.head(key).await } else { self.copier.fetch(key).await }
     }
 
     fn note_omissions(&self, head: &ObjectHead) {
@@ -295,26 +325,6 @@ impl Export<'_> {
         if head.metadata().acl() != setting::AccessList::PRIVATE {
             self.warnings.lock().insert("Some objects have an ACL. ACLs are not exported.");
         }
-    }
-
-    /// A range of an object. Fails if it is no longer `version`.
-    fn content(&self, key: &str, version: &ObjectVersion, range: Range<u64>) -> Content {
-        let (overlay, bucket) = (self.gateway.overlay.clone(), self.bucket.clone());
-        let (key, etag) = (key.to_owned(), version.etag.clone());
-        let open = async move {
-            let object = overlay.open(&bucket, &key, None, Some(range.clone())).await?;
-            if object.head.version.etag == etag { Ok(object.read(range)) } else { Err(DomainError::Conflict) }
-        };
-        stream::once(open).try_flatten().boxed()
-    }
-
-    /// Hashes the content, because the ETag of a multipart or migrated object is not its MD5.
-    async fn md5(&self, key: &str, version: &ObjectVersion) -> Result<[u8; 16], DomainError> {
-        let (mut content, mut md5) = (self.content(key, version, 0..u64::MAX), Md5::new());
-        while let Some(piece) = content.try_next().await? {
-            md5.update(&piece);
-        }
-        Ok(md5.finalize().into())
     }
 
     /// Returns how many of the other store's objects were deleted, or would be.
@@ -341,23 +351,15 @@ impl Export<'_> {
         Ok(deleted)
     }
 
-    /// Checks the key right before deleting it: a client may have written it since the listing.
     async fn delete_key(&self, theirs: &ObjectEntry) -> Result<bool, DomainError> {
-        let (overlay, key) = (&self.gateway.overlay, &theirs.key);
-        if self.origin.is_some()
-            && let Some(date) = overlay.deletion_date(self.bucket, key).await?
-            && overlay.is_later_there(theirs.version.modified_ms, date)
-        {
-            return Err(conflict("deleted"));
-        }
-        let is_deleted = overlay.is_deleted(self.bucket, key).await?;
+        let is_deleted = self.copier.is_deleted(&theirs.key, &theirs.version).await?;
         if is_deleted && !self.dry_run {
-            self.other.delete(key).await?;
+            self.copier.other.delete(&theirs.key).await?;
         }
         Ok(is_deleted)
     }
 }
 
-fn conflict(event_here: &str) -> DomainError {
-    unexpected(format!("it was written there after it was {event_here} here, and is left as it is"))
+fn is_store_well<T>(outcome: &Result<T, DomainError>) -> bool {
+    matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing))
 }

@@ -4,10 +4,12 @@
 //! [`verify`] compares both sides, and [`origin::remove`] detaches the store.
 
 mod compare;
+pub(crate) mod copier;
 mod cursor;
 mod error;
 pub mod export;
 pub mod fill;
+mod follow;
 pub mod origin;
 mod probe;
 mod progress;

@@ -105,9 +105,18 @@ impl Overlay {
         self.connector.get_or_init(|| connector);
     }
 
+    fn connector(&self) -> Result<&Arc<dyn Connector>, DomainError> {
+        self.connector.get().ok_or_else(|| unexpected("this gateway is still starting"))
+    }
+
     /// Opens a bucket of another store.
     pub fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
-        self.connector.get().ok_or_else(|| unexpected("this gateway is still starting"))?.connect(to)
+        self.connector()?.connect(to)
+    }
+
+    /// See [`Connector::connect_replica`].
+    pub fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        self.connector()?.connect_replica(to)
     }
 
     /// The bucket's origin, from the settings cache.

@@ -124,16 +124,24 @@ pub trait RemoteBucket: Send + Sync {
         after: &str,
         max: usize,
     ) -> Result<(Vec<Listed<ObjectEntry>>, bool), DomainError>;
-    /// Uploads an object with its metadata, tags and checksums.
+    /// Uploads an object with its metadata, tags and checksums. If the store refuses this object, as opposed to failing as a whole,
+    /// the error is [`DomainError::InvalidArgument`]. The same holds for the other writes.
     async fn put(&self, key: &str, object: Upload<'_>) -> Result<(), DomainError>;
     /// Whether the object there was uploaded by [`RemoteBucket::put`] from a version with this ETag, although its own ETag differs.
     async fn is_copy_of(&self, key: &str, etag: &str) -> Result<bool, DomainError>;
+    /// Replaces the tags of the current object.
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError>;
     async fn delete(&self, key: &str) -> Result<(), DomainError>;
 }
 
 /// Opens buckets of other stores.
 pub trait Connector: Send + Sync {
     fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError>;
+
+    /// As [`Connector::connect`], but writes are marked as replicas, which a Hayloft cluster does not replicate further.
+    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        self.connect(to)
+    }
 }
 
 /// The error for a response that the other store should not have given.

@@ -1,4 +1,4 @@
-//! The client for other S3 stores, used by migration and export.
+//! The client for other S3 stores, used by migration, export and replication.
 //!
 //! It trusts only what S3 specifies: an object is missing if the error code says so, and a listing ends when `IsTruncated` says so.
 //! Anything else that is not a success is an error.
@@ -73,10 +73,8 @@ impl S3Connector {
         };
         Ok(clients.entry(key).or_insert(client).clone())
     }
-}
 
-impl Connector for S3Connector {
-    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+    fn transport(&self, to: &setting::Origin) -> Result<Transport, DomainError> {
         let invalid = |reason| DomainError::InvalidArgument { reason };
         let endpoint = Remote::parse(&to.endpoint)
             .ok_or_else(|| invalid(format!("`{}` is not an HTTP(S) URL", to.endpoint)))?;
@@ -86,7 +84,7 @@ impl Connector for S3Connector {
             return Err(invalid(format!("the bucket name `{}` cannot be part of a host name", to.bucket)));
         }
         let learned = self.learned.lock().entry((endpoint.clone(), to.bucket.clone())).or_default().clone();
-        let http = Transport {
+        Ok(Transport {
             client: self.client(to.ca_certificates.as_ref())?,
             env: self.env.clone(),
             endpoint,
@@ -99,8 +97,19 @@ impl Connector for S3Connector {
                 keys: self.keys.clone(),
             },
             session_token: to.session_token.clone(),
+            is_replica: false,
             learned,
-        };
+        })
+    }
+}
+
+impl Connector for S3Connector {
+    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        Ok(Arc::new(S3Bucket { http: self.transport(to)?, part_size: self.part_size }))
+    }
+
+    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        let http = Transport { is_replica: true, ..self.transport(to)? };
         Ok(Arc::new(S3Bucket { http, part_size: self.part_size }))
     }
 }
@@ -339,8 +348,12 @@ impl RemoteBucket for S3Bucket {
         self.has_source(key, etag).await
     }
 
+    async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError> {
+        self.upload_tags(key, tags).await
+    }
+
     async fn delete(&self, key: &str) -> Result<(), DomainError> {
         let reply = self.http.ask(&Call { method: Method::DELETE, ..Call::get(key, &[]) }).await?;
-        if reply.is_missing() { Ok(()) } else { self.http.success(reply).map(drop) }
+        if reply.is_missing() { Ok(()) } else { self.http.written(reply).map(drop) }
     }
 }

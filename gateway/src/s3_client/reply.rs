@@ -132,7 +132,7 @@ fn md5(headers: &HeaderMap, etag: &str) -> Option<[u8; 16]> {
 }
 
 /// Parses a document with the root element `name`. Stores may send an error document with status 200.
-pub(super) fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
+fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
     let root = root(xml)?;
     if root.name != name {
         return Err(unexpected(format!("expected {name}, but received {}: {}", root.name, message(xml))));
@@ -244,6 +244,11 @@ pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
 pub(super) fn upload_id(xml: &[u8]) -> Result<String, DomainError> {
     let root = document(xml, "InitiateMultipartUploadResult")?;
     root.child_text("UploadId").map(str::to_owned).ok_or_else(|| unexpected("its response lacks an UploadId"))
+}
+
+/// The `ETag` of a completed multipart upload, if the response has one.
+pub(super) fn completed_etag(xml: &[u8]) -> Result<Option<String>, DomainError> {
+    Ok(document(xml, "CompleteMultipartUploadResult")?.child_text("ETag").map(|etag| etag_of(etag.trim())))
 }
 
 /// The root element of a well-formed document.

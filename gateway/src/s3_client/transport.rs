@@ -23,6 +23,27 @@ const WRITE_ATTEMPTS: u32 = 6;
 const BACKOFF: Duration = Duration::from_millis(400);
 /// Error codes that are worth a retry whatever their status. S3 may send them with status 200.
 const TRANSIENT_CODES: [&str; 4] = ["InternalError", "SlowDown", "ServiceUnavailable", "RequestTimeout"];
+/// Error codes by which a store refuses one object or key, while it may accept others.
+const OBJECT_CODES: [&str; 16] = [
+    "AccessDenied",
+    "EntityTooLarge",
+    "EntityTooSmall",
+    "InvalidArgument",
+    "InvalidObjectName",
+    "InvalidPart",
+    "InvalidRequest",
+    "InvalidTag",
+    "InvalidURI",
+    "KeyTooLongError",
+    "MetadataTooLarge",
+    "NotImplemented",
+    "XMinioInvalidObjectName",
+    "XMinioInvalidResourceName",
+    "XMinioObjectExistsAsDirectory",
+    "XMinioParentIsObject",
+];
+/// Marks a write as made by replication.
+const REPLICA: (&str, &str) = ("x-hayloft-replica", "true");
 
 pub(super) type Pairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -92,6 +113,8 @@ pub(super) struct Learned {
     pub(super) is_unordered: bool,
     /// An upload got an ETag that is not its MD5, as with SSE-KMS.
     pub(super) has_opaque_etags: bool,
+    /// A multipart upload got another ETag than S3 computes from its parts.
+    pub(super) has_own_multipart_etags: bool,
     pub(super) has_acls: Option<bool>,
 }
 
@@ -103,6 +126,7 @@ pub(super) struct Transport {
     pub(super) virtual_host: bool,
     pub(super) signer: Signer,
     pub(super) session_token: Option<String>,
+    pub(super) is_replica: bool,
     pub(super) learned: Arc<Mutex<Learned>>,
 }
 
@@ -142,7 +166,8 @@ impl Transport {
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = uri.parse().map_err(unexpected)?;
         let token = self.session_token.as_deref().map(|token| ("x-amz-security-token", token));
-        for (name, value) in call.headers.iter().copied().chain(token) {
+        let replica = (self.is_replica && !call.method.is_safe()).then_some(REPLICA);
+        for (name, value) in call.headers.iter().copied().chain(token).chain(replica) {
             let name = HeaderName::try_from(name).map_err(unexpected)?;
             request
                 .headers_mut()
@@ -223,13 +248,22 @@ impl Transport {
         if reply.status.is_success() && reply.code.is_none() { Ok(reply) } else { Err(self.refusal(&reply)) }
     }
 
+    /// As [`Transport::success`] for a write, with the errors that [`crate::domain::RemoteBucket::put`] specifies.
+    pub(super) fn written(&self, reply: Reply) -> Result<Reply, DomainError> {
+        if reply.status == StatusCode::PAYLOAD_TOO_LARGE
+            || OBJECT_CODES.iter().any(|code| reply.has_code(code))
+        {
+            return Err(DomainError::InvalidArgument { reason: self.describe(&reply) });
+        }
+        self.success(reply)
+    }
+
     pub(super) fn refusal(&self, reply: &Reply) -> DomainError {
-        unexpected(format!(
-            "{} answers {}: {}",
-            self.endpoint.host,
-            reply.status,
-            reply::message(&reply.body)
-        ))
+        unexpected(self.describe(reply))
+    }
+
+    fn describe(&self, reply: &Reply) -> String {
+        format!("{} answers {}: {}", self.endpoint.host, reply.status, reply::message(&reply.body))
     }
 }
 

@@ -127,6 +127,8 @@ impl World {
                 delete: true,
                 dry_run: false,
                 after,
+                follow: false,
+                changes_after: None,
             };
             let page = export::step(&self.gateways[1], &self.bucket, request).await?;
             changes += page.copied + page.deleted;

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -48,6 +49,16 @@ pub(crate) struct State {
     pub(crate) download_time: Duration,
     pub(crate) upload_time_per_byte: Duration,
     pub(crate) downloads: usize,
+    /// Answers everything with 503.
+    pub(crate) is_down: bool,
+    /// Writes of keys that begin with this are denied.
+    pub(crate) denied_prefix: Option<&'static str>,
+    /// Computes the ETags of multipart uploads as S3 does.
+    pub(crate) has_standard_etags: bool,
+    /// The key and content of each upload, in order.
+    pub(crate) written: Vec<(String, Vec<u8>)>,
+    /// Writes that were not marked as a replica's.
+    pub(crate) unmarked_writes: usize,
     /// Open uploads by key: metadata and parts.
     pub(crate) uploads: BTreeMap<String, (Stored, BTreeMap<u32, Vec<u8>>)>,
 }
@@ -116,6 +127,9 @@ impl Store {
             state.downloads += usize::from(is_download && !parts.headers.contains_key("range"));
             (state.is_hostile, state.download_time)
         };
+        if self.state.lock().is_down {
+            return Ok(error(503, "ServiceUnavailable"));
+        }
         let fault = if is_hostile { self.dice(40) } else { u64::MAX };
         match fault {
             0 | 1 => return Ok(error(503, "SlowDown")),
@@ -212,6 +226,13 @@ impl Store {
                 .get(index)
                 .map_or_else(|| error(404, "NoSuchKey"), |stored| read(stored, query, header("range")));
         }
+        state.unmarked_writes += usize::from(header("x-hayloft-replica").is_none());
+        if state.denied_prefix.is_some_and(|prefix| key.starts_with(prefix)) {
+            return error(403, "AccessDenied");
+        }
+        if query.has("tagging") {
+            return set_tag(state, key, &body);
+        }
         let names = request
             .headers
             .keys()
@@ -241,9 +262,18 @@ impl Store {
                 let Some((created, parts)) = state.uploads.remove(key) else {
                     return error(404, "NoSuchUpload");
                 };
+                let md5s = parts.values().fold(Md5::new(), |md5, part| md5.chain_update(Md5::digest(part)));
+                let standard = format!("{}-{}", hex::encode(md5s.finalize()), parts.len());
                 let body = parts.into_values().collect::<Vec<_>>().concat();
-                new = Stored { etag: format!("{}-9", md5_hex(&body)), body: Some(body), ..created };
-                reply(200, "<CompleteMultipartUploadResult/>")
+                let etag = if state.has_standard_etags { standard } else { format!("{}-9", md5_hex(&body)) };
+                new = Stored { etag, body: Some(body), ..created };
+                reply(
+                    200,
+                    format!(
+                        "<CompleteMultipartUploadResult><ETag>{}</ETag></CompleteMultipartUploadResult>",
+                        new.etag
+                    ),
+                )
             }
             (_, true) => {
                 assert!(header("content-md5").is_some());
@@ -253,9 +283,18 @@ impl Store {
             }
             (_, false) => with_etag(&new.etag),
         };
+        state.written.push((key.to_owned(), new.body.clone().unwrap()));
         state.keys.insert(key.to_owned(), vec![new]);
         answer
     }
+}
+
+/// Stores the first tag of a document. An empty body removes the tag.
+fn set_tag(state: &mut State, key: &str, body: &[u8]) -> Reply {
+    let Some(versions) = state.keys.get_mut(key) else { return error(404, "NoSuchKey") };
+    let text = String::from_utf8_lossy(body);
+    versions[0].tag = text.split_once("<Value>").map(|(_, rest)| rest.split_once('<').unwrap().0.to_owned());
+    reply(200, "")
 }
 
 fn read(stored: &Stored, query: &Query, range: Option<String>) -> Reply {

@@ -1,4 +1,4 @@
-//! Migration from another S3 store, and export to one (*extension*).
+//! Migration from another S3 store, export to one, and verification of a replica (*extension*).
 
 use hayloft_common::id::BucketId;
 use schemars::JsonSchema;
@@ -127,6 +127,48 @@ impl Comparison {
     }
 }
 
+/// Request of VerifyReplica: compares one page of objects with the bucket's replica. Repeat it with `after` while the answer has `next`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VerifyReplica {
+    pub bucket_id: BucketId,
+    /// Also download each object from both sides and compare the contents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deep: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after: Option<String>,
+}
+
+/// How a replica differs from the objects that the bucket's rules cover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplicaComparison {
+    /// Equal in size, ETag, metadata and tags.
+    pub same: u64,
+    /// Written or deleted here while they were compared.
+    pub changed: u64,
+    /// Only in the replica, where the rules do not replicate deletions.
+    pub extra: u64,
+    /// Keys that the replica lacks.
+    pub missing: Vec<String>,
+    /// Objects that differ, could not be compared, or should have been deleted in the replica.
+    pub different: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl ReplicaComparison {
+    /// Adds the next page.
+    pub fn add(&mut self, page: Self) {
+        self.same += page.same;
+        self.changed += page.changed;
+        self.extra += page.extra;
+        self.missing.extend(page.missing);
+        self.different.extend(page.different);
+        self.next = page.next;
+    }
+}
+
 /// Request of ExportObjects: makes another bucket equal to this one, one batch of objects per call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -141,6 +183,12 @@ pub struct ExportObjects {
     pub dry_run: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+    /// Switch the bucket's change feed on, and return `feedPosition` with the first page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub follow: bool,
+    /// Instead of listing, wait up to ten seconds for changes after this `feedPosition`, and export those.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_after: Option<String>,
 }
 
 /// An object that an export sent.
@@ -161,6 +209,9 @@ pub struct ExportedObjects {
     /// The first object that this page sent. The same one in every round means that the other store does not keep or list it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_sent: Option<SentObject>,
+    /// For the next `changesAfter`. Missing if the cluster cannot have a feed yet, or if the feed has a gap: list again then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub feed_position: Option<String>,
     /// What the other store does not get.
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -6,7 +6,7 @@ use super::lifecycle::{Filter, Status};
 use super::{Refusal, Setting};
 use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const MAX_RULES: usize = 1000;
 const MAX_ID: usize = 255;
@@ -99,7 +99,7 @@ struct Unsupported {
 }
 
 /// What the enabled rules ask for one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replicated {
     Writes,
     WritesAndDeletions,
@@ -198,9 +198,9 @@ impl Replication {
         matching.max_by_key(|rule| rule.priority()).map(Rule::effect)
     }
 
-    /// [`Replication::for_key`] for each prefix of an enabled rule. Configurations with equal results replicate the same.
-    pub fn effects(&self) -> BTreeMap<&str, Replicated> {
-        self.enabled().filter_map(|rule| Some((rule.prefix(), self.for_key(rule.prefix())?))).collect()
+    /// Whether an enabled rule replicates deletions.
+    pub fn has_deletions(&self) -> bool {
+        self.enabled().any(|rule| rule.effect() == Replicated::WritesAndDeletions)
     }
 
     /// Sorted prefixes that do not overlap, and cover exactly the replicated keys.

@@ -1,0 +1,166 @@
+//! Replicates one key: first the versions that events have named, then whatever the key holds now.
+//!
+//! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
+//! last; only its sender can notice that.
+
+use super::queue::Job;
+use crate::domain::{DomainError, ObjectHead, VersionName};
+use crate::migration::copier::{Copier, Update, is_unchanged};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use hayloft_common::schema::setting::{Replicated, Replication};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Larger objects are always looked up before they are sent, because a repeated event would send them twice.
+const MAX_UNCHECKED: u64 = 1 << 20;
+/// A key that has changed again after so many rounds is left to the events of those changes.
+const MAX_ROUNDS: usize = 3;
+/// How often, and at what interval, a job looks for the event of a change that it has noticed.
+const EVENT_CHECKS: u32 = 30;
+const EVENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Attempts of the second read. It outlasts a short outage, because the gateway may lose its lease and never retry the job.
+const SECOND_READS: u32 = 60;
+const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A bucket, its rules, and the connection to its replica.
+pub(super) struct Replica {
+    pub(super) copier: Copier,
+    pub(super) rules: Replication,
+    pub(super) planted: PlantedBugs,
+}
+
+/// What a job has done, whether or not it succeeded.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) has_written: bool,
+    /// Named versions that can never be sent.
+    pub(super) skipped: Vec<VersionName>,
+}
+
+/// Whether an error is about one object, so that retrying soon is of no use.
+pub(super) fn is_about_object(error: &DomainError) -> bool {
+    matches!(
+        error,
+        DomainError::CustomerKeyMissing
+            | DomainError::InvalidArgument { .. }
+            | DomainError::Damaged { .. }
+            | DomainError::Archived { .. }
+            | DomainError::KeyLength { .. }
+    )
+}
+
+impl Replica {
+    /// Runs a job, and removes from it the versions that are done. `has_successor` tells whether another job waits for the key.
+    pub(super) async fn run(
+        &self,
+        key: &str,
+        job: &mut Job,
+        progress: &mut Progress,
+        has_successor: impl Fn() -> bool + Send + Sync,
+    ) -> Result<(), DomainError> {
+        let mut is_new = std::mem::take(&mut job.is_new);
+        let last = self.send_versions(key, job, progress).await?;
+        let mut current = self.read(key, last.is_some()).await?;
+        if let Some(head) = &current {
+            // The current object is tried once more below, and reported under its key.
+            progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
+        }
+        let mut has_changed = last.is_some() && current.is_some();
+        if has_changed && is_unchanged(last.as_ref(), current.as_ref()) {
+            return Ok(());
+        }
+        for _ in 0..MAX_ROUNDS {
+            if has_changed {
+                if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(&has_successor).await {
+                    return Ok(());
+                }
+                current = self.read(key, true).await?;
+            }
+            let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new)).await;
+            if matches!(update, Ok(Update::Nothing)) {
+                return Ok(());
+            }
+            progress.has_written |= update.is_ok();
+            // An upload also fails when a client replaces the object meanwhile.
+            if is_unchanged(current.as_ref(), self.read(key, true).await?.as_ref()) {
+                return update.map(drop);
+            }
+            has_changed = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the last version that was sent.
+    async fn send_versions(
+        &self,
+        key: &str,
+        job: &mut Job,
+        progress: &mut Progress,
+    ) -> Result<Option<ObjectHead>, DomainError> {
+        let mut last = None;
+        while let Some((_, &name)) = job.versions.first_key_value() {
+            let send = async {
+                let head =
+                    self.copier.objects.head_version(&self.copier.bucket, key, Some(name), None).await?;
+                self.copier.send(key, &head).await.map(|_| head)
+            };
+            match send.await {
+                Ok(head) => (last, progress.has_written) = (Some(head), true),
+                Err(DomainError::NoSuchVersion { .. }) => {}
+                Err(error) if is_about_object(&error) => {
+                    tracing::warn!(bucket = self.copier.bucket.name, key, version = %name, %error, "cannot replicate a version");
+                    progress.skipped.push(name);
+                }
+                Err(error) => return Err(error),
+            }
+            job.versions.pop_first();
+        }
+        Ok(last)
+    }
+
+    /// Makes the replica hold `current`, as far as the rules ask for it.
+    async fn update(
+        &self,
+        key: &str,
+        current: Option<&ObjectHead>,
+        is_new: bool,
+    ) -> Result<Update, DomainError> {
+        match current {
+            Some(head)
+                if is_new
+                    && head.version.size <= MAX_UNCHECKED
+                    && head.metadata().import_mark().is_none() =>
+            {
+                self.copier.send(key, head).await
+            }
+            Some(head) => self.copier.update(key, head).await,
+            None if self.rules.for_key(key) == Some(Replicated::WritesAndDeletions) => {
+                self.copier.delete(key).await
+            }
+            None => Ok(Update::Nothing),
+        }
+    }
+
+    /// Reads the current object by quorum.
+    async fn read(&self, key: &str, is_after_write: bool) -> Result<Option<ObjectHead>, DomainError> {
+        for _ in 1..if is_after_write { SECOND_READS } else { 1 } {
+            match self.copier.fetch(key).await {
+                Err(DomainError::Unavailable { .. }) => sleep(SECOND_READ_INTERVAL).await,
+                head => return head,
+            }
+        }
+        self.copier.fetch(key).await
+    }
+}
+
+/// Waits for the event of a change. Its job then sends the change once, and versions in their order. A write that was never
+/// acknowledged may have no event.
+async fn event_arrives(has_successor: &(impl Fn() -> bool + Sync)) -> bool {
+    for _ in 0..EVENT_CHECKS {
+        if has_successor() {
+            return true;
+        }
+        sleep(EVENT_CHECK_INTERVAL).await;
+    }
+    false
+}

@@ -1,0 +1,63 @@
+//! Reads a bucket's change feed for `export --follow`. The caller keeps the position: a cursor for each shard, as text.
+
+use crate::domain::{Bucket, DomainError, Gateway, Shard};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use hayloft_common::schema::feed::Cursor;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// How long one call waits for a change. It is below the idle timeout of common proxies.
+const WAIT: Duration = Duration::from_secs(10);
+/// How long the other shards may take once one has returned changes.
+const WAIT_FOR_OTHERS: Duration = Duration::from_millis(250);
+
+/// The keys that have changed, and the position after those changes.
+pub(super) struct Changes {
+    pub(super) keys: BTreeSet<String>,
+    pub(super) position: String,
+}
+
+fn position_of(cursors: &[Cursor]) -> String {
+    cursors.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// Switches the feed on, and returns its present position. `None` while members of an earlier release rule it out.
+pub(super) async fn open(gateway: &Gateway, bucket: &Bucket) -> Result<Option<String>, DomainError> {
+    match gateway.control.open_feed(bucket.id()).await {
+        Ok(cursors) => Ok(Some(position_of(&cursors))),
+        Err(DomainError::UpgradeRequired(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits briefly for changes after `position`. `None` if the feed has a gap there.
+pub(super) async fn changes(
+    gateway: &Gateway,
+    bucket: &Bucket,
+    position: &str,
+) -> Result<Option<Changes>, DomainError> {
+    let cursors: Option<Vec<Cursor>> = position.split(',').map(|text| text.parse().ok()).collect();
+    let mut cursors =
+        cursors.filter(|cursors| cursors.len() == Shard::all(&bucket.row).count()).ok_or_else(|| {
+            let reason =
+                "changesAfter is not a position in this bucket's feed: use the feedPosition of a response";
+            DomainError::InvalidArgument { reason: reason.into() }
+        })?;
+    let mut batches = FuturesUnordered::new();
+    for (index, (shard, cursor)) in Shard::all(&bucket.row).zip(&cursors).enumerate() {
+        let mut reader = gateway.feed.reader(shard, *cursor);
+        batches.push(async move { (index, reader.next().await) });
+    }
+    let (mut keys, mut deadline) = (BTreeSet::new(), Instant::now() + WAIT);
+    while let Ok(Some((index, batch))) = timeout_at(deadline, batches.next()).await {
+        let batch = batch?;
+        if batch.gap.is_some() {
+            return Ok(None);
+        }
+        cursors[index] = batch.cursor;
+        keys.extend(batch.events.into_iter().map(|event| event.change.key));
+        deadline = deadline.min(Instant::now() + WAIT_FOR_OTHERS);
+    }
+    Ok(Some(Changes { keys, position: position_of(&cursors) }))
+}

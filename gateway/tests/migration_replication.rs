@@ -1,0 +1,255 @@
+//! Replication and `export --follow` against a store that speaks HTTP: outages, refused objects, versions, parts and deletions.
+
+use crate::domain_support::{body_of, noise, put};
+use crate::migration_support::store::Stored;
+use crate::migration_support::{World, address};
+use hayloft_common::schema::ObjectMetadata;
+use hayloft_common::schema::setting::{
+    self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target,
+};
+use hayloft_gateway::delivery::replicate::{self, ReplicationStatus};
+use hayloft_gateway::delivery::{self, Delivery, Options};
+use hayloft_gateway::domain::{BodyChecks, CompleteUpload, CreateUpload, NamedPart, UploadRef};
+use hayloft_gateway::migration::export;
+use hayloft_proto::admin::{ExportObjects, ReplicaComparison};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Long enough for a gateway to find the rules, and to deliver a few changes.
+const SETTLE: Duration = Duration::from_secs(30);
+
+impl World {
+    async fn set_rules(&self, with_deletions: bool) {
+        let store = RemoteStore {
+            endpoint: "http://other".into(),
+            access_key_id: "key".into(),
+            secret_access_key: "secret".into(),
+            ..RemoteStore::default()
+        };
+        let target = Target {
+            destination: Destination::Store(store),
+            buckets: [self.bucket.id()].into(),
+            all_buckets: false,
+            alerts: false,
+        };
+        let control = &self.gateways[0].control;
+        control.set_target("offsite", Some(target)).await.unwrap();
+        let rules = setting::encode(&Replication::new("offsite", "bucket", "", with_deletions)).unwrap();
+        control.set_setting(self.bucket.id(), Replication::NUMBER, Some(rules)).await.unwrap();
+    }
+
+    fn deliver(&self, gateway: usize) -> Delivery {
+        delivery::start(&self.gateways[gateway], &self.env, Options::default())
+    }
+
+    async fn replicate(&self, with_deletions: bool) -> Delivery {
+        self.set_rules(with_deletions).await;
+        let delivery = self.deliver(1);
+        sleep(SETTLE).await;
+        delivery
+    }
+
+    async fn write(&self, key: &str, content: &[u8]) {
+        put(&self.gateways[0], &self.bucket, key, content).await.unwrap();
+    }
+
+    async fn remove(&self, key: &str) {
+        self.gateways[0].objects.delete(&self.bucket, key).await.unwrap();
+    }
+
+    fn replica_keys(&self) -> Vec<String> {
+        self.other.objects().into_keys().collect()
+    }
+
+    async fn replication_status(&self) -> ReplicationStatus {
+        replicate::status(&self.gateways[0].control.read_settings(self.bucket.id()).await.unwrap())
+    }
+
+    async fn verify_replica(&self, is_deep: bool) -> ReplicaComparison {
+        let mut all = ReplicaComparison::default();
+        loop {
+            let after = all.next.take();
+            all.add(replicate::verify(&self.gateways[0], self.bucket.clone(), is_deep, after).await.unwrap());
+            if all.next.is_none() {
+                return all;
+            }
+        }
+    }
+}
+
+fn all_equal(same: u64) -> ReplicaComparison {
+    ReplicaComparison { same, ..ReplicaComparison::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_catches_up_after_an_outage_and_a_change_of_gateway() {
+    let world = World::new(1, false).await;
+    for number in 0..40 {
+        world.write(&format!("old{number}"), &noise(2500, number)).await;
+    }
+    let first = world.replicate(true).await;
+    assert_eq!(world.verify_replica(true).await, all_equal(40));
+    world.other.state.lock().is_down = true;
+    for number in 0..20 {
+        world.write(&format!("old{number}"), &noise(2500, 100 + number)).await;
+        world.remove(&format!("old{}", 20 + number)).await;
+    }
+    sleep(Duration::from_mins(10)).await;
+    first.stop().await;
+    world.other.state.lock().is_down = false;
+    world.deliver(0);
+    sleep(SETTLE).await;
+    assert_eq!(world.verify_replica(true).await, all_equal(20));
+    let status = world.replication_status().await;
+    assert_eq!((status.comparison, status.compared_ms.is_some(), status.failed), (None, true, 0));
+    assert_eq!(world.other.state.lock().unmarked_writes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_objects_are_reported_and_retried_while_others_continue() {
+    let world = World::new(2, false).await;
+    world.other.state.lock().denied_prefix = Some("denied");
+    world.replicate(false).await;
+    for number in 0..30 {
+        world.write(&format!("denied{number}"), b"no").await;
+    }
+    world.write("welcome", b"yes").await;
+    sleep(Duration::from_secs(10)).await;
+    let status = world.replication_status().await;
+    assert_eq!((world.replica_keys(), status.failed), (vec!["welcome".to_owned()], 30));
+    assert!(status.failures[0].contains("AccessDenied"), "{status:?}");
+    world.other.state.lock().denied_prefix = None;
+    sleep(Duration::from_mins(5)).await;
+    assert_eq!(
+        (world.verify_replica(true).await, world.replication_status().await.failed),
+        (all_equal(31), 0)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_follow_only_if_asked_for_and_spare_what_was_there_before() {
+    let world = World::new(3, false).await;
+    world.other.state.lock().keys.insert("backup".into(), vec![Stored::of(b"precious".to_vec(), 1)]);
+    world.write("a", b"1").await;
+    world.write("b", b"2").await;
+    world.replicate(false).await;
+    world.remove("a").await;
+    sleep(SETTLE).await;
+    world.set_rules(true).await;
+    sleep(SETTLE).await;
+    assert_eq!(world.replica_keys(), ["a", "b", "backup"]);
+    assert_eq!(world.replication_status().await.extra, 2);
+    world.remove("b").await;
+    sleep(SETTLE).await;
+    assert_eq!(world.replica_keys(), ["a", "backup"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn versions_arrive_in_order_and_tags_without_the_content() {
+    let world = World::new(4, true).await;
+    world.replicate(false).await;
+    for content in [b"1", b"2", b"3"] {
+        world.write("k", content).await;
+    }
+    sleep(SETTLE).await;
+    let tag = |metadata: &mut ObjectMetadata| {
+        metadata.set_tags(&TagSet::from_header("t=new").unwrap());
+        Ok(())
+    };
+    world.gateways[0].objects.update_metadata(&world.bucket, "k", None, tag).await.unwrap();
+    sleep(SETTLE).await;
+    let state = world.other.state.lock();
+    assert_eq!(state.written.iter().map(|(_, content)| content[0]).collect::<Vec<_>>(), b"123");
+    assert_eq!(state.keys["k"][0].tag.as_deref(), Some("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_multipart_object_keeps_its_etag_or_gets_a_mark() {
+    for has_standard_etags in [true, false] {
+        let world = World::new(5, false).await;
+        world.other.state.lock().has_standard_etags = has_standard_etags;
+        let (objects, bucket) = (&world.gateways[0].objects, world.bucket.clone());
+        let create = CreateUpload {
+            bucket: bucket.clone(),
+            key: "k".into(),
+            metadata: ObjectMetadata::default(),
+            checksum: None,
+        };
+        let target =
+            UploadRef { bucket, key: "k".into(), upload: objects.create_upload(create).await.unwrap() };
+        let checks = BodyChecks { length: Some(4000), ..BodyChecks::default() };
+        let part = objects.put_part(target.clone(), 3, checks, body_of(&noise(4000, 1), 500)).await.unwrap();
+        let parts = vec![NamedPart { number: 3, etag: part.etag, checksum: None }];
+        let done = objects
+            .complete_upload(CompleteUpload { target, parts, checksum: None, size: None })
+            .await
+            .unwrap();
+        world.replicate(false).await;
+        let copy = world.other.state.lock().keys["k"][0].clone();
+        assert_eq!(
+            (copy.etag == done.etag, copy.metadata.is_empty()),
+            (has_standard_etags, has_standard_etags)
+        );
+        assert_eq!(world.verify_replica(true).await, all_equal(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn verification_finds_damage_and_the_weekly_check_repairs_what_listings_show() {
+    let world = World::new(6, false).await;
+    let delivery = world.replicate(true).await;
+    for key in ["lost", "rotten"] {
+        world.write(key, b"good").await;
+    }
+    sleep(SETTLE).await;
+    delivery.stop().await;
+    {
+        let keys = &mut world.other.state.lock().keys;
+        keys.remove("lost");
+        keys.get_mut("rotten").unwrap()[0].body = Some(b"evil".to_vec());
+    }
+    let (shallow, deep) = (world.verify_replica(false).await, world.verify_replica(true).await);
+    assert_eq!((shallow.missing, shallow.same), (vec!["lost".to_owned()], 1));
+    assert_eq!(deep.different, ["rotten: the contents differ"]);
+    // The record is aged instead of the clock: a simulated week of lease renewals would take minutes.
+    let (control, id) = (&world.gateways[0].control, world.bucket.id());
+    let settings = control.read_settings(id).await.unwrap();
+    let mut record: serde_json::Value =
+        serde_json::from_slice(settings.row.document(setting::number::REPLICATION_STATE).unwrap()).unwrap();
+    record["compared_ms"] = (world.env.wall_millis() - 8 * 24 * 3_600_000).into();
+    control
+        .set_setting(id, setting::number::REPLICATION_STATE, Some(record.to_string().into()))
+        .await
+        .unwrap();
+    world.deliver(0);
+    sleep(SETTLE).await;
+    assert_eq!(world.replica_keys(), ["lost", "rotten"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_export_that_follows_sends_the_changes_that_the_feed_names() {
+    let world = World::new(7, false).await;
+    world.write("a", b"old!").await;
+    world.write("b", b"gone").await;
+    let mut request = ExportObjects {
+        bucket_id: world.bucket.id(),
+        to: address("other"),
+        delete: true,
+        dry_run: false,
+        after: None,
+        follow: true,
+        changes_after: None,
+    };
+    let mut done = export::step(&world.gateways[1], &world.bucket, request.clone()).await.unwrap();
+    assert_eq!(done.copied, 2);
+    world.write("a", b"new!").await;
+    world.remove("b").await;
+    let (mut copied, mut deleted) = (0, 0);
+    for _ in 0..4 {
+        request.changes_after = Some(done.feed_position.unwrap());
+        done = export::step(&world.gateways[1], &world.bucket, request.clone()).await.unwrap();
+        (copied, deleted) = (copied + done.copied, deleted + done.deleted);
+    }
+    assert_eq!((copied, deleted), (1, 1));
+    assert_eq!(world.other.objects(), [("a".to_owned(), b"new!".to_vec())].into());
+}
