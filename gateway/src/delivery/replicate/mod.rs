@@ -6,6 +6,7 @@
 //! One worker serves all shards of a bucket, so that the record of `state` has one writer.
 
 mod compare;
+mod probe;
 mod queue;
 mod scan;
 mod send;
@@ -16,12 +17,13 @@ mod worker;
 pub use state::{ComparisonProgress, ReplicationStatus, status};
 pub use verify::verify;
 
-use super::{Stop, Subscription};
-use crate::domain::{DomainError, Gateway, ListStart, RemoteBucket};
+use super::subscription::{Stop, Subscription};
+use crate::domain::{DomainError, Gateway, ListStart};
 use crate::migration::copier::Copier;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
 use hayloft_common::schema::setting::{RemoteStore, Replication};
+use probe::{Found, probe};
 use send::Replica;
 use state::{Reason, State, rules_id};
 use std::time::Duration;
@@ -68,8 +70,8 @@ async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> 
     let Some(rules) = rules else { return Ok(None) };
     let to = store.bucket(rules.destination());
     let other = gateway.overlay.connect_replica(&to)?;
-    let (is_itself, is_empty) = probe(subscription, &*other, &rules).await?;
-    if is_itself {
+    let found = probe(subscription, &*other, &rules).await?;
+    if found == Found::Itself {
         return Err(Stop::Failed("the destination is this bucket itself: name another bucket".into()));
     }
     let (rules_id, store_id) =
@@ -77,6 +79,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> 
     let state = match State::stored(&settings) {
         Some(state) if state.rules == rules_id && state.store == store_id => state,
         previous => {
+            let is_empty = found == Found::Empty;
             let mut state = State::new(rules_id, store_id, is_empty);
             let reason =
                 if is_empty || previous.is_none() { Reason::FirstCopy } else { Reason::RulesChanged };
@@ -88,35 +91,4 @@ async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> 
     let copier = Copier::new(gateway, bucket.clone(), to, other);
     let replica = Replica { copier, rules, planted: subscription.options.planted };
     Ok(Some(Worker::new(subscription, replica, state, cursors)))
-}
-
-/// Asks the store whether the destination is this very bucket, and whether it is empty under the rules' prefixes.
-async fn probe(
-    subscription: &Subscription,
-    other: &dyn RemoteBucket,
-    rules: &Replication,
-) -> Result<(bool, bool), Stop> {
-    let ask = async {
-        let is_itself = other.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string());
-        for prefix in rules.prefixes() {
-            let page = other.page(prefix, &ListStart::Beginning, 1).await?;
-            if !page.entries.is_empty() || page.next.is_some() {
-                return Ok((is_itself, false));
-            }
-        }
-        Ok::<_, DomainError>((is_itself, true))
-    };
-    ask.await.map_err(|error| {
-        subscription.set_error(Some(describe(subscription, &error)));
-        Stop::Unreachable
-    })
-}
-
-/// An error without the store's address, because a storage node keeps the status of a lease.
-fn describe(subscription: &Subscription, error: &DomainError) -> String {
-    let DomainError::Origin { reason } = error else { return error.to_string() };
-    match subscription.destination.address().split_once("://") {
-        Some((_, host)) => reason.replace(host, "the store"),
-        None => reason.clone(),
-    }
 }

@@ -2,11 +2,11 @@
 //!
 //! A cursor is advanced only up to the oldest unfinished event, and only after the state that records the gaps and failures before it.
 
+use super::probe::{describe, probe};
 use super::queue::{Job, Queue, Retry, backoff};
 use super::send::{Progress, Replica, is_about_object};
 use super::state::{Reason, State, rules_id};
-use super::{describe, probe};
-use crate::delivery::{Stop, Subscription};
+use crate::delivery::subscription::{Stop, Subscription};
 use crate::domain::{DomainError, Shard, VersionName};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};

@@ -1,0 +1,48 @@
+//! Probes the destination, and words its errors for the subscriber's status.
+
+use crate::delivery::subscription::{Stop, Subscription};
+use crate::domain::{DomainError, ListStart, RemoteBucket};
+use hayloft_common::schema::setting::Replication;
+
+/// What the destination bucket is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    /// The bucket that is being replicated.
+    Itself,
+    /// It has nothing under the rules' prefixes.
+    Empty,
+    Used,
+}
+
+/// Publishes the error if the store does not answer, or refuses to list the bucket.
+pub(super) async fn probe(
+    subscription: &Subscription,
+    other: &dyn RemoteBucket,
+    rules: &Replication,
+) -> Result<Found, Stop> {
+    let ask = async {
+        if other.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string()) {
+            return Ok(Found::Itself);
+        }
+        for prefix in rules.prefixes() {
+            let page = other.page(prefix, &ListStart::Beginning, 1).await?;
+            if !page.entries.is_empty() || page.next.is_some() {
+                return Ok(Found::Used);
+            }
+        }
+        Ok::<_, DomainError>(Found::Empty)
+    };
+    ask.await.map_err(|error| {
+        subscription.set_error(Some(describe(subscription, &error)));
+        Stop::Unreachable
+    })
+}
+
+/// An error without the store's address, because a storage node keeps the status of a lease.
+pub(super) fn describe(subscription: &Subscription, error: &DomainError) -> String {
+    let DomainError::Origin { reason } = error else { return error.to_string() };
+    match subscription.destination.address().split_once("://") {
+        Some((_, host)) => reason.replace(host, "the store"),
+        None => reason.clone(),
+    }
+}
