@@ -3,8 +3,8 @@
 //! [`ctl`] calls the admin API of any gateway through [`client`]. [`setup`] makes this machine a member of a cluster.
 //! [`dev`] runs a whole cluster on this machine, and
 //! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
-//! reads and writes key-value items, and [`rotate_secret`] rotates the cluster secret. All of them share one HTTP
-//! client ([`http`]) and one request signer ([`sigv4`]).
+//! reads and writes key-value items, [`watch`] prints a bucket's events, and [`rotate_secret`] rotates the cluster secret. All of
+//! them share one HTTP client ([`http`]) and one request signer ([`sigv4`]).
 
 pub mod client;
 pub mod cluster_file;
@@ -19,3 +19,4 @@ pub mod rotate_secret;
 pub mod s3;
 pub mod setup;
 pub mod sigv4;
+pub mod watch;

@@ -1,11 +1,15 @@
-//! A minimal S3 client for a single small object, used by `lock`, `drill` and `import`.
+//! How commands find an S3 endpoint and a key, and a minimal client for a single small object.
 
+use crate::cluster_file::ClusterFile;
 use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
 use crate::sigv4::Credentials;
+use anyhow::Context as _;
 use bytes::Bytes;
+use clap::Args;
+use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
-use hyper::StatusCode;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderValue, IF_NONE_MATCH};
+use hyper::{Request, StatusCode};
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,6 +21,53 @@ pub struct Access {
     /// `http[s]://HOST[:PORT]`.
     pub endpoint: String,
     pub credentials: Credentials,
+}
+
+/// The options of commands that use the S3 API.
+#[derive(Args, Debug)]
+pub struct AccessOptions {
+    /// S3 endpoint, as http[s]://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: that of --cluster]
+    #[arg(long, value_name = "URL")]
+    endpoint: Option<String>,
+    /// Region that requests are signed for [env: AWS_REGION, AWS_DEFAULT_REGION] [default: hayloft]. The key comes from
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --cluster
+    #[arg(long, value_name = "REGION")]
+    region: Option<String>,
+}
+
+/// How to look up a variable of the environment; a test has its own.
+type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl AccessOptions {
+    /// The endpoint and the key to use. `cluster`: the file of a cluster that `hayloft dev` runs.
+    pub(crate) fn access(&self, cluster: Option<&Path>) -> anyhow::Result<Access> {
+        self.resolve(cluster, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    }
+
+    /// Options come first, then the cluster file, then the environment: an option of this very call must win.
+    fn resolve(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
+        let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
+        let first = |names: &[&str]| names.iter().find_map(|name| env(name));
+        let given = self.endpoint.clone();
+        let of_cluster = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
+        let endpoint = given
+            .or(of_cluster)
+            .or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
+            .context("no S3 endpoint is given: use --endpoint, --cluster or AWS_ENDPOINT_URL")?;
+        let region = self.region.clone().or_else(|| cluster.as_ref().map(|s3| s3.region.clone()));
+        let region = region
+            .or_else(|| first(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
+            .unwrap_or_else(|| "hayloft".to_owned());
+        let key = cluster
+            .map(|s3| (s3.access_key, s3.secret_key))
+            .or_else(|| Some((env("AWS_ACCESS_KEY_ID")?, env("AWS_SECRET_ACCESS_KEY")?)));
+        let (access_key, secret_key) =
+            key.context("no access key is given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        Ok(Access {
+            endpoint,
+            credentials: Credentials { region, access_key, secret_key: Secret::new(secret_key) },
+        })
+    }
 }
 
 /// Why a read or an unconditional write failed.
@@ -87,7 +138,29 @@ impl S3Object {
             headers.insert(name, HeaderValue::from_str(value).map_err(hyper::http::Error::from)?);
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        let response = self.http.send(request, self.limits).await?;
+        self.exchange(request, self.limits).await
+    }
+
+    /// Reads the object unless its ETag is `etag`. Hayloft waits up to `seconds` for it to change; other stores answer at once.
+    pub(crate) async fn get_changed(
+        &self,
+        etag: &str,
+        seconds: u64,
+    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+        let request = self.http.request("GET", &self.path, &[]);
+        let request = request.header(IF_NONE_MATCH, etag).header("x-hayloft-wait", seconds);
+        let mut request = request.body(Bytes::new())?;
+        self.credentials.sign(&mut request, "s3", self.env.wall_millis())?;
+        let timeout = self.limits.timeout + Duration::from_secs(seconds);
+        self.exchange(request, Limits { timeout, ..self.limits }).await
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<Bytes>,
+        limits: Limits,
+    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+        let response = self.http.send(request, limits).await?;
         Ok((response.status(), http::header(&response, "etag"), response.into_body()))
     }
 }
@@ -102,8 +175,46 @@ pub(crate) fn code_of(body: &[u8]) -> (String, String) {
     (element("Code").unwrap_or_default(), element("Message").unwrap_or_default())
 }
 
+/// Whether a request that got this error response may succeed if it is repeated.
+pub(crate) fn is_transient(status: StatusCode) -> bool {
+    status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED || status == StatusCode::REQUEST_TIMEOUT
+}
+
 /// An error response on one line.
 pub(crate) fn describe(status: StatusCode, body: &[u8]) -> String {
     let (code, message) = code_of(body);
     format!("{} {code}: {message}", status.as_u16())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_win_over_the_environment_and_what_is_missing_is_named() {
+        let mut options = AccessOptions { endpoint: None, region: None };
+        let env = |name: &str| match name {
+            "AWS_ENDPOINT_URL" => Some("http://env:1".to_owned()),
+            "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" | "AWS_DEFAULT_REGION" => Some(name.to_lowercase()),
+            _ => None,
+        };
+        let access = options.resolve(None, &env).unwrap();
+        assert_eq!(
+            (access.endpoint.as_str(), access.credentials.region.as_str()),
+            ("http://env:1", "aws_default_region")
+        );
+        assert_eq!(access.credentials.secret_key.expose(), "aws_secret_access_key");
+        options.endpoint = Some("http://option:1".into());
+        options.region = Some("mars".into());
+        let access = options.resolve(None, &env).unwrap();
+        assert_eq!(
+            (access.endpoint.as_str(), access.credentials.region.as_str()),
+            ("http://option:1", "mars")
+        );
+        let error = options.resolve(None, &|_| None).unwrap_err().to_string();
+        assert!(error.contains("AWS_ACCESS_KEY_ID"), "{error}");
+        options.endpoint = None;
+        let error = options.resolve(None, &|_| None).unwrap_err().to_string();
+        assert!(error.contains("--endpoint"), "{error}");
+    }
 }

@@ -132,7 +132,7 @@ async fn what_cannot_be_honoured_is_refused_before_anything_is_stored() {
         .await
         .expect_error(400, "InvalidStorageClass");
     for (method, target) in [
-        ("PUT", "/bucket?replication"),
+        ("GET", "/?events=all"),
         ("PUT", "/bucket?made-up"),
         ("GET", "/bucket?inventory"),
         ("DELETE", "/bucket?made-up"),

@@ -1,17 +1,10 @@
 //! Who may do what: each operation of S3's table is tried by a stranger, a key without rights, and keys with one right each.
 
-use crate::s3_support::{Ask, Client, World, ask, world};
-use hayloft_common::schema::{KeyId, Permissions};
-use hayloft_gateway::domain::{NewKey, Right};
+use crate::s3_support::{Ask, ask, world};
+use hayloft_common::schema::Permissions;
+use hayloft_gateway::domain::Right;
 use hayloft_gateway::s3::operation::{Level, Operation};
 use hayloft_gateway::s3::operations;
-
-async fn with_rights(world: &World, given: Permissions) -> Client {
-    let row = world.gateway.control.create_key(NewKey::default()).await.unwrap();
-    let bucket = world.gateway.control.resolve("bucket").await.unwrap();
-    world.gateway.control.allow(bucket.id(), &KeyId(row.id.0.clone()), given).await.unwrap();
-    Client { key: row.id.0, secret: row.secret, ..world.client.clone() }
-}
 
 /// The plainest request that means an operation.
 fn plain(operation: &Operation) -> Ask {
@@ -30,10 +23,10 @@ async fn each_operation_is_for_keys_with_its_right_alone() {
     world.client.send(ask("PUT", "/bucket")).await.expect(200);
     let none = Permissions::default();
     let (stranger, reader, writer, owner) = (
-        with_rights(&world, none).await,
-        with_rights(&world, Permissions { read: true, ..none }).await,
-        with_rights(&world, Permissions { write: true, ..none }).await,
-        with_rights(&world, Permissions { owner: true, ..none }).await,
+        world.with_rights(none).await,
+        world.with_rights(Permissions { read: true, ..none }).await,
+        world.with_rights(Permissions { write: true, ..none }).await,
+        world.with_rights(Permissions { owner: true, ..none }).await,
     );
     let mut tried = 0;
     for operation in operations::all() {

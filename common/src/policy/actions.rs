@@ -9,7 +9,7 @@ pub enum Level {
     Object,
 }
 
-/// Actions on a bucket, without `s3:`.
+/// Actions on a bucket, without `s3:`. ListenBucketNotification is MinIO's.
 const OF_BUCKETS: &[&str] = &[
     "CreateBucket",
     "DeleteBucket",
@@ -42,6 +42,7 @@ const OF_BUCKETS: &[&str] = &[
     "ListBucketMultipartUploads",
     "ListBucketVersions",
     "ListTagsForResource",
+    "ListenBucketNotification",
     "PutAccelerateConfiguration",
     "PutAnalyticsConfiguration",
     "PutBucketAcl",

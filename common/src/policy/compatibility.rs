@@ -8,7 +8,8 @@ use super::pattern::Pattern;
 use crate::capability::{Capability, Requirement};
 
 /// The S3 actions that release 0.3 added.
-const NEW_ACTIONS: &[&str] = &["ListAllMyBuckets", "ListTagsForResource", "TagResource", "UntagResource"];
+const NEW_ACTIONS: &[&str] =
+    &["ListAllMyBuckets", "ListTagsForResource", "ListenBucketNotification", "TagResource", "UntagResource"];
 
 fn is_new(fact: &Fact) -> bool {
     matches!(
@@ -85,6 +86,7 @@ mod tests {
         for (fields, named) in [
             (json!({"Action": ["s3:ListBucket", "k2v:*"]}), "`k2v:*`"),
             (json!({"Action": "s3:tagresource"}), "`s3:tagresource`"),
+            (json!({"Action": "s3:ListenBucketNotification"}), "`s3:ListenBucketNotification`"),
             (json!({"Action": "s3:*Resource"}), "`s3:*Resource`"),
             (json!({"Action": null, "NotAction": "s3:ListAllMyBuckets"}), "`s3:ListAllMyBuckets`"),
             (json!({"Principal": {"AWS": ["000000000000", "*"]}}), "account"),

@@ -9,7 +9,7 @@ mod manual;
 mod reference;
 
 use clap::{Parser, Subcommand};
-use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret, setup};
+use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret, setup, watch};
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
 use std::ffi::OsStr;
@@ -63,6 +63,9 @@ enum Command {
     /// Distributed locks with fencing tokens, stored as objects (uses the S3 API and an access key)
     #[command(subcommand)]
     Lock(lock::LockCommand),
+    /// Print the changes of a bucket's objects as they happen (uses the S3 API and an access key). Exits with 77 if events
+    /// were lost
+    Watch(watch::Options),
     /// Print a shell completion script
     Completions {
         /// Such as bash, zsh or fish
@@ -93,6 +96,7 @@ fn main() -> ExitCode {
         Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(locked(&cli.connection, command)),
+        Command::Watch(options) => return wait(watched(&cli.connection, options)),
         Command::Completions { shell } => manual::completions(*shell),
         Command::RotateSecret { file } => {
             rotate_secret::run(file).map(|instructions| print!("{instructions}"))
@@ -145,6 +149,17 @@ async fn locked(connection: &ctl::Connection, command: &lock::LockCommand) -> Ex
             }
             ExitCode::from(exit.code)
         }
+        Err(error) => exit("hayloft", Err(error)),
+    }
+}
+
+async fn watched(connection: &ctl::Connection, options: &watch::Options) -> ExitCode {
+    let ca_cert = connection.ca_cert();
+    match watch::run(options, connection.cluster.as_deref(), ca_cert.as_deref(), connection.json.is_some())
+        .await
+    {
+        Ok(watch::End::OutputClosed) => ExitCode::SUCCESS,
+        Ok(watch::End::Gap) => ExitCode::from(watch::GAP),
         Err(error) => exit("hayloft", Err(error)),
     }
 }
@@ -216,6 +231,7 @@ mod tests {
             "bucket alias photos pics --local app",
             "lock acquire infra/terraform.lock --lease 1m --wait 0s --json",
             "--cluster x.json lock run s3://infra/lock --endpoint https://s3.example.org -- make deploy",
+            "watch photos/2026/ --suffix .jpg --event put,delete --resume photos.cursor --json",
             "lock release infra/lock --token ab12",
             "--admin-url http://a:1 --cluster x.json bucket list",
             "--cluster x.json k2v read inbox 0001",

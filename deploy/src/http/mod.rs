@@ -4,9 +4,11 @@
 //! proves that the server did not see the request ([`HttpError::may_have_been_sent`]), which `hayloft lock` relies on.
 
 mod error;
+mod streaming;
 mod tls;
 
 pub use error::{HttpError, SetupError};
+pub use streaming::Streaming;
 
 use bytes::Bytes;
 use hayloft_common::config::size::format_duration;
@@ -109,6 +111,19 @@ impl HttpClient {
         HttpError::Unreachable { url: self.url.clone(), reason }
     }
 
+    fn interrupted(&self, reason: String) -> HttpError {
+        HttpError::Interrupted { url: self.url.clone(), reason }
+    }
+
+    fn no_response(&self, error: &hyper::Error) -> HttpError {
+        if error.is_parse() {
+            return HttpError::NotHttp { url: self.url.clone() };
+        }
+        // Some TLS servers close the connection without an alert when they receive plain text.
+        let hint = if self.tls.is_none() { " (if this port has TLS, use https://)" } else { "" };
+        self.interrupted(root_cause(error) + hint)
+    }
+
     async fn connect(&self) -> Result<BoxStream, HttpError> {
         let stream = self.env.net.dial(&self.address).await;
         let stream = stream.map_err(|error| self.unreachable(error.to_string()))?;
@@ -122,22 +137,20 @@ impl HttpClient {
         request: Request<Bytes>,
         max_response_bytes: usize,
     ) -> Result<Response<Bytes>, HttpError> {
-        let interrupted = |reason: String| HttpError::Interrupted { url: self.url.clone(), reason };
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
             .map_err(|error| self.unreachable(root_cause(&error)))?;
         let receive = async {
-            let response = sender.send_request(request.map(Full::new)).await.map_err(|error| {
-                if error.is_parse() {
-                    return HttpError::NotHttp { url: self.url.clone() };
-                }
-                // Some TLS servers close the connection without an alert when they receive plain text.
-                let hint = if self.tls.is_none() { " (if this port has TLS, use https://)" } else { "" };
-                interrupted(root_cause(&error) + hint)
-            })?;
+            let response = sender
+                .send_request(request.map(Full::new))
+                .await
+                .map_err(|error| self.no_response(&error))?;
             let (head, body) = response.into_parts();
             let body = Limited::new(body, max_response_bytes).collect().await;
-            Ok(Response::from_parts(head, body.map_err(|error| interrupted(root_cause(&*error)))?.to_bytes()))
+            Ok(Response::from_parts(
+                head,
+                body.map_err(|error| self.interrupted(root_cause(&*error)))?.to_bytes(),
+            ))
         };
         // Driven here and not in a task, so that a timeout closes the socket and nothing more is sent afterwards.
         let drive = async {

@@ -2,7 +2,8 @@
 //!
 //! Every write is conditional on the preceding read, so only one of several concurrent clients succeeds. A write whose response
 //! was lost is confirmed by another write, because state that was merely read may still be replaced by a client that missed it.
-//! A waiting client polls at random intervals of at most 15 s, and when the lease may have expired.
+//! A waiting client asks the store to hold its read until the lock changes or the lease may have expired. With a store that
+//! answers at once, it polls at random intervals of at most 15 s.
 
 use super::state::{LockState, NotALock, Replaces, Seen, Step, Watch, holds_until};
 use crate::ctl::table::shown;
@@ -13,6 +14,8 @@ use std::time::Duration;
 const PAUSE: BackOff = BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 /// Longest delay before retrying a write that conflicted or got no response.
 const RETRY: Duration = Duration::from_millis(500);
+/// Longest wait of one read. Proxies commonly time out after a minute.
+const MAX_WAIT_SECS: u64 = 30;
 /// Attempts to release a lock.
 const RELEASE_TRIES: usize = 5;
 
@@ -44,6 +47,12 @@ pub enum Wrote {
 pub trait Object: Send + Sync {
     /// Reads the current state.
     fn get(&self) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
+    /// Reads the state once it differs from `known`, or after `seconds`. A store that cannot wait answers at once.
+    fn wait(
+        &self,
+        known: &Seen,
+        seconds: u64,
+    ) -> impl Future<Output = Result<Option<Seen>, LockError>> + Send;
     /// Replaces it.
     fn put(
         &self,
@@ -97,6 +106,24 @@ pub enum Renewed {
     Unknown(String),
 }
 
+/// When a waiting client reads the lock.
+enum Read {
+    Now,
+    OnChange { known: Seen, seconds: u64 },
+}
+
+impl Read {
+    /// Whether the store was asked to wait, but returned an unchanged state early.
+    fn has_not_waited(&self, seen: Option<&Seen>, took: Duration) -> bool {
+        match self {
+            Self::Now => false,
+            Self::OnChange { known, seconds } => {
+                seen == Some(known) && took < Duration::from_secs(*seconds) * 9 / 10
+            }
+        }
+    }
+}
+
 /// A lock's object and what is needed to work on it.
 pub struct Lock<O> {
     pub env: Env,
@@ -125,49 +152,67 @@ impl<O: Object> Lock<O> {
     pub async fn acquire(&self, want: &Want) -> Result<Option<Held>, LockError> {
         let token = hex::encode(self.env.random_bytes::<16>());
         let mut watch = Watch::new(&token);
-        let start = self.env.now();
-        let mut looks = 0;
-        let mut has_warned = false;
+        let deadline = want.wait.map(|wait| self.env.now() + wait);
+        let mut next = Read::Now;
+        let (mut pauses, mut refusals, mut has_warned) = (0, 0, false);
         loop {
-            looks += 1;
-            let step = match self.object.get().await {
-                Ok(seen) => Some(watch.look(seen.as_ref(), self.env.now())),
-                Err(LockError::Unavailable(why)) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        eprintln!("hayloft: warning: cannot read the lock: {}", shown(&why));
-                    }
-                    None
-                }
-                Err(error) => return Err(error),
+            let asked = self.env.now();
+            let read = match &next {
+                Read::Now => self.object.get().await,
+                Read::OnChange { known, seconds } => self.object.wait(known, *seconds).await,
             };
-            let pause = PAUSE.wait(looks);
-            let mut sleep = pause / 2 + self.random(pause / 2);
-            match step {
-                Some(Step::Take { replaces, fence }) => {
+            let previous = std::mem::replace(&mut next, Read::Now);
+            let now = self.env.now();
+            let sleep = match read.map(|seen| (watch.look(seen.as_ref(), now), seen)) {
+                Ok((Step::Take { replaces, fence }, _)) => {
                     let state = self.fresh(LockState::held(fence, &token, &want.owner, want.lease));
                     let sent = self.env.now();
                     match self.object.put(&replaces, &state).await {
                         Ok(Wrote::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
-                        Ok(_) | Err(LockError::Unavailable(_)) => sleep = self.random(RETRY),
+                        // Another client won, and may release the lock again soon.
+                        Ok(Wrote::Refused) if refusals == 0 => {
+                            refusals += 1;
+                            Duration::ZERO
+                        }
+                        Ok(_) | Err(LockError::Unavailable(_)) => self.random(RETRY),
                         Err(error) => return Err(error),
                     }
                 }
-                Some(Step::Wait { until }) => {
-                    // Jitter, so that waiting clients do not all retry when the lease expires.
-                    let over = until.saturating_sub(self.env.now()) + self.random(RETRY);
-                    sleep = sleep.min(over);
+                Ok((Step::Wait { until }, seen)) => {
+                    refusals = 0;
+                    let end = deadline.map_or(until, |deadline| deadline.min(until));
+                    let mut sleep = Duration::ZERO;
+                    let has_not_waited = previous.has_not_waited(seen.as_ref(), now.saturating_sub(asked));
+                    if has_not_waited || end.saturating_sub(now).as_secs() == 0 {
+                        // Jitter, so that waiting clients do not all retry when the lease expires.
+                        sleep = self.pause(&mut pauses).min(until.saturating_sub(now) + self.random(RETRY));
+                    }
+                    let seconds = end.saturating_sub(now + sleep).as_secs().min(MAX_WAIT_SECS);
+                    if let (Some(known), 1..) = (seen, seconds) {
+                        next = Read::OnChange { known, seconds };
+                    }
+                    sleep
                 }
-                None => {}
-            }
-            if let Some(wait) = want.wait {
-                let left = (start + wait).saturating_sub(self.env.now());
-                if left.is_zero() {
-                    return Ok(None);
+                Err(LockError::Unavailable(why)) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        eprintln!("hayloft: warning: cannot read the lock: {}", shown(&why));
+                    }
+                    self.pause(&mut pauses)
                 }
-                sleep = sleep.min(left);
+                Err(error) => return Err(error),
+            };
+            match deadline.map(|deadline| deadline.saturating_sub(self.env.now())) {
+                Some(Duration::ZERO) => return Ok(None),
+                left => tokio::time::sleep(left.map_or(sleep, |left| left.min(sleep))).await,
             }
-            tokio::time::sleep(sleep).await;
         }
+    }
+
+    /// The next polling interval. Each is longer than the one before.
+    fn pause(&self, pauses: &mut u32) -> Duration {
+        *pauses = pauses.saturating_add(1);
+        let longest = PAUSE.wait(*pauses);
+        longest / 2 + self.random(longest / 2)
     }
 
     /// Finds the lock that `token` holds; `None`: it holds none.

@@ -12,12 +12,8 @@ pub mod state;
 pub use command::FENCE;
 pub use exit::{Exit, LOST, NOT_ACQUIRED};
 
-use crate::cluster_file::ClusterFile;
-use crate::s3::{Access, S3Object};
-use crate::sigv4::Credentials;
-use anyhow::Context as _;
+use crate::s3::{AccessOptions, S3Object};
 use clap::{Args, Subcommand};
-use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
 use holder::{Held, Lock, Renewed, Want};
@@ -72,13 +68,8 @@ pub struct Target {
     /// The lock object, as BUCKET/KEY
     #[arg(value_name = "BUCKET/KEY", value_parser = parse_location)]
     lock: (String, String),
-    /// S3 endpoint, as http[s]://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL] [default: that of --cluster]
-    #[arg(long, value_name = "URL")]
-    endpoint: Option<String>,
-    /// Region that requests are signed for [env: AWS_REGION, AWS_DEFAULT_REGION] [default: hayloft]. The key comes from
-    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from --cluster
-    #[arg(long, value_name = "REGION")]
-    region: Option<String>,
+    #[command(flatten)]
+    s3: AccessOptions,
     /// Alias of --ca-cert
     #[arg(long, hide = true, value_name = "FILE")]
     ca_file: Option<PathBuf>,
@@ -114,35 +105,7 @@ fn parse_lease(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// How to look up a variable of the environment; a test has its own.
-type EnvVars<'a> = &'a dyn Fn(&str) -> Option<String>;
-
 impl Target {
-    /// Options come first, then the cluster file, then the environment: an option of this very call must win.
-    fn access(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
-        let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
-        let first = |names: &[&str]| names.iter().find_map(|name| env(name));
-        let given = self.endpoint.clone();
-        let of_cluster = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
-        let endpoint = given
-            .or(of_cluster)
-            .or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
-            .context("no S3 endpoint is given: use --endpoint, --cluster or AWS_ENDPOINT_URL")?;
-        let region = self.region.clone().or_else(|| cluster.as_ref().map(|s3| s3.region.clone()));
-        let region = region
-            .or_else(|| first(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
-            .unwrap_or_else(|| "hayloft".to_owned());
-        let key = cluster
-            .map(|s3| (s3.access_key, s3.secret_key))
-            .or_else(|| Some((env("AWS_ACCESS_KEY_ID")?, env("AWS_SECRET_ACCESS_KEY")?)));
-        let (access_key, secret_key) =
-            key.context("no access key is given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        Ok(Access {
-            endpoint,
-            credentials: Credentials { region, access_key, secret_key: Secret::new(secret_key) },
-        })
-    }
-
     /// Requests time out after at most a quarter of `lease`, which leaves time to retry a renewal.
     fn lock(
         &self,
@@ -150,8 +113,7 @@ impl Target {
         ca_cert: Option<&Path>,
         lease: Option<Duration>,
     ) -> anyhow::Result<Lock<S3Object>> {
-        let vars = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let access = self.access(cluster, &vars)?;
+        let access = self.s3.access(cluster)?;
         let env = Env::real();
         let timeout = lease.map_or(REQUEST_TIMEOUT, |lease| REQUEST_TIMEOUT.min(lease / 4));
         let at = (self.lock.0.as_str(), self.lock.1.as_str());
@@ -231,34 +193,5 @@ mod tests {
         }
         assert_eq!(parse_lease("2s"), Ok(Duration::from_secs(2)));
         assert!(parse_lease("1999ms").is_err() && parse_lease("25h").is_err() && parse_lease("x").is_err());
-    }
-
-    #[test]
-    fn options_win_over_the_environment_and_what_is_missing_is_named() {
-        let mut target =
-            Target { lock: ("b".into(), "k".into()), endpoint: None, region: None, ca_file: None };
-        let env = |name: &str| match name {
-            "AWS_ENDPOINT_URL" => Some("http://env:1".to_owned()),
-            "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" | "AWS_DEFAULT_REGION" => Some(name.to_lowercase()),
-            _ => None,
-        };
-        let access = target.access(None, &env).unwrap();
-        assert_eq!(
-            (access.endpoint.as_str(), access.credentials.region.as_str()),
-            ("http://env:1", "aws_default_region")
-        );
-        assert_eq!(access.credentials.secret_key.expose(), "aws_secret_access_key");
-        target.endpoint = Some("http://option:1".into());
-        target.region = Some("mars".into());
-        let access = target.access(None, &env).unwrap();
-        assert_eq!(
-            (access.endpoint.as_str(), access.credentials.region.as_str()),
-            ("http://option:1", "mars")
-        );
-        let error = target.access(None, &|_| None).unwrap_err().to_string();
-        assert!(error.contains("AWS_ACCESS_KEY_ID"), "{error}");
-        target.endpoint = None;
-        let error = target.access(None, &|_| None).unwrap_err().to_string();
-        assert!(error.contains("--endpoint"), "{error}");
     }
 }

@@ -5,7 +5,8 @@
 use super::holder::{LockError, Object, Wrote};
 use super::state::{LockState, Replaces, Seen};
 use crate::http::HttpError;
-use crate::s3::{S3Object, code_of, describe};
+use crate::s3::{S3Object, code_of, describe, is_transient};
+use bytes::Bytes;
 use hyper::StatusCode;
 
 /// Classifies the failure of a request that changed nothing. A wrong certificate or scheme must not be retried forever.
@@ -20,25 +21,33 @@ fn failed(error: HttpError) -> LockError {
 /// Classifies a response that is neither a success nor a failed condition.
 fn refused(status: StatusCode, body: &[u8]) -> LockError {
     let text = describe(status, body);
-    if status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
-        || status == StatusCode::REQUEST_TIMEOUT
-    {
+    if is_transient(status) {
         return LockError::Unavailable(text);
     }
     LockError::Refused(text)
 }
 
+/// The state in the response to a GET.
+fn state_of((status, etag, body): (StatusCode, Option<String>, Bytes)) -> Result<Option<Seen>, LockError> {
+    match status {
+        StatusCode::OK => {
+            let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;
+            Ok(Some(Seen { etag, state: LockState::parse(&body)? }))
+        }
+        StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),
+        status => Err(refused(status, &body)),
+    }
+}
+
 impl Object for S3Object {
     async fn get(&self) -> Result<Option<Seen>, LockError> {
-        let answer = self.send("GET", None, Vec::new()).await;
-        let (status, etag, body) = answer.map_err(failed)?;
-        match status {
-            StatusCode::OK => {
-                let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;
-                Ok(Some(Seen { etag, state: LockState::parse(&body)? }))
-            }
-            StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),
-            status => Err(refused(status, &body)),
+        state_of(self.send("GET", None, Vec::new()).await.map_err(failed)?)
+    }
+
+    async fn wait(&self, known: &Seen, seconds: u64) -> Result<Option<Seen>, LockError> {
+        match self.get_changed(&known.etag, seconds).await.map_err(failed)? {
+            (StatusCode::NOT_MODIFIED, ..) => Ok(Some(known.clone())),
+            response => state_of(response),
         }
     }
 
@@ -126,6 +135,20 @@ mod tests {
         let no_bucket = answer("404 Not Found", "", "<Error><Code>NoSuchBucket</Code></Error>");
         let error = one_answer(&no_bucket, async |object| object.get().await).await.0.unwrap_err();
         assert!(matches!(error, LockError::Refused(text) if text.contains("NoSuchBucket")));
+    }
+
+    #[tokio::test]
+    async fn a_wait_is_a_conditional_read_and_304_means_unchanged() {
+        let known =
+            Seen { etag: "\"e\"".into(), state: LockState::held(3, "t", "me", Duration::from_secs(9)) };
+        let (seen, request) =
+            one_answer(&answer("304 Not Modified", "", ""), async |object| object.wait(&known, 7).await)
+                .await;
+        assert_eq!(seen.unwrap(), Some(known));
+        assert!(
+            request.contains("if-none-match: \"e\"\r\n") && request.contains("x-hayloft-wait: 7\r\n"),
+            "{request}"
+        );
     }
 
     #[tokio::test]

@@ -45,7 +45,10 @@ pub struct Claimed<'a> {
 
 /// A session that the caller proved, with its policy read.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Narrowed(Option<Policy>);
+pub struct Narrowed {
+    policy: Option<Policy>,
+    until_secs: u64,
+}
 
 /// The code, the id and the secret that go with a text.
 fn derive(secret: &str, text: &str) -> (String, String, String) {
@@ -66,7 +69,7 @@ impl Session {
     /// Reads its policy.
     pub fn narrowed(&self) -> Result<Narrowed, PolicyError> {
         let policy = (!self.policy.is_empty()).then(|| Policy::of_caller(self.policy.as_bytes()));
-        policy.transpose().map(Narrowed)
+        Ok(Narrowed { policy: policy.transpose()?, until_secs: self.until_secs })
     }
 }
 
@@ -91,7 +94,11 @@ impl<'a> Claimed<'a> {
 impl Narrowed {
     /// The session policy. Without one the session has all rights of its key.
     pub fn policy(&self) -> Option<&Policy> {
-        self.0.as_ref()
+        self.policy.as_ref()
+    }
+
+    pub fn is_expired(&self, now_secs: u64) -> bool {
+        self.until_secs < now_secs
     }
 }
 

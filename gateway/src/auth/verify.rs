@@ -120,6 +120,23 @@ impl Caller {
     pub fn anonymous() -> Self {
         Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
     }
+
+    /// Checks that the credentials of a long-running request are still valid, and loads the current state of its key.
+    pub async fn refresh(&mut self, now_secs: u64, keys: &dyn KeyLookup) -> Result<(), AuthError> {
+        if let Proof::Query { expires_secs, .. } = self.proof
+            && expires_secs < now_secs
+        {
+            return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
+        }
+        if self.session.as_ref().is_some_and(|session| session.is_expired(now_secs)) {
+            return Err(AuthError::SessionExpired);
+        }
+        if let Some(key) = &mut self.key {
+            let found = keys.find(&key.id.0).await.map_err(AuthError::Lookup)?;
+            *key = found.ok_or_else(|| AuthError::UnknownKey { id: key.id.0.clone() })?;
+        }
+        Ok(())
+    }
 }
 
 /// Where the signature stood.
@@ -130,6 +147,7 @@ pub enum Proof {
     Query {
         /// 0 for version 2, which does not say when it was signed: a policy that limits the age must refuse it.
         signed_secs: u64,
+        expires_secs: u64,
     },
     /// In an HTML form.
     Form,
@@ -145,7 +163,8 @@ struct Claim {
     date_secs: u64,
     /// As it stands in the canonical request.
     payload_hash: String,
-    presigned: bool,
+    /// When a presigned URL expires. `None`: the signature is in a header.
+    expires_secs: Option<u64>,
 }
 
 /// Authenticates a request; `now_secs` is the wall clock in seconds since the epoch.
@@ -182,7 +201,10 @@ pub async fn authenticate(
     let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &claim.credential);
     check_signature(config, request, &claim, &signing_key)?;
     let payload = payload.with_signer(&claim, signing_key);
-    let proof = if claim.presigned { Proof::Query { signed_secs: claim.date_secs } } else { Proof::Header };
+    let proof = match claim.expires_secs {
+        Some(expires_secs) => Proof::Query { signed_secs: claim.date_secs, expires_secs },
+        None => Proof::Header,
+    };
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
 }
 
@@ -243,9 +265,9 @@ async fn by_version_2(
         Some(expires_secs) if expires_secs < now_secs => {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
         }
-        Some(_) => {
+        Some(expires_secs) => {
             of_url = sigv2::headers_of_url(request.query, request.headers)?;
-            (Signable { headers: &of_url, ..request }, Proof::Query { signed_secs: 0 })
+            (Signable { headers: &of_url, ..request }, Proof::Query { signed_secs: 0, expires_secs })
         }
         None => {
             check_skew(
@@ -317,7 +339,7 @@ fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) ->
         signature: parsed.signature,
         date_secs,
         payload_hash,
-        presigned: false,
+        expires_secs: None,
     })
 }
 
@@ -347,7 +369,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
         signature: parsed.signature,
         date_secs: parsed.date_secs,
         payload_hash,
-        presigned: true,
+        expires_secs: Some(parsed.date_secs + parsed.expires),
     })
 }
 
@@ -392,7 +414,7 @@ fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthEr
         .keys()
         .map(http::HeaderName::as_str)
         .filter(|n| n.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(n))
-        .filter(|n| !(claim.presigned && MAY_BE_ADDED_TO_URL.contains(n)))
+        .filter(|n| !(claim.expires_secs.is_some() && MAY_BE_ADDED_TO_URL.contains(n)))
         .filter(|n| !claim.signed_headers.iter().any(|s| s == n))
         .collect();
     if unsigned.is_empty() {
@@ -411,7 +433,7 @@ fn check_signature(
     let signed_headers: Vec<&str> = claim.signed_headers.iter().map(String::as_str).collect();
     let hash_is_signed = signed_headers.contains(&"x-amz-content-sha256");
     let stated_hash: &str = match request.query.get("X-Amz-Content-Sha256") {
-        _ if !claim.presigned || hash_is_signed => &claim.payload_hash,
+        _ if claim.expires_secs.is_none() || hash_is_signed => &claim.payload_hash,
         Some(in_query) => in_query,
         None => "UNSIGNED-PAYLOAD",
     };

@@ -8,7 +8,7 @@ use hayloft_common::policy::{ACCOUNT, Fact, Facts, MAX_STEPS, arn_of_key};
 use hayloft_common::schema::KeyRow;
 use hayloft_common::schema::setting::Tag;
 use http::{HeaderMap, HeaderValue, header};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 /// An action in the language of policies.
@@ -24,7 +24,7 @@ pub struct Action {
 #[derive(Debug, Clone)]
 pub struct Requester {
     pub caller: Caller,
-    /// The cluster's time when the request arrived, in seconds since the epoch.
+    /// The cluster's time when the request arrived or was last authorized, in seconds since the epoch.
     pub now_secs: u64,
     address: Option<SocketAddr>,
     tls: bool,
@@ -48,7 +48,12 @@ impl Requester {
 
     /// Whether the request crossed no network in plaintext: it came by TLS, or from this machine.
     pub fn is_confidential(&self) -> bool {
-        self.tls || self.address.is_some_and(|address| address.ip().to_canonical().is_loopback())
+        self.tls || self.ip().is_some_and(|ip| ip.is_loopback())
+    }
+
+    /// The client's address. `None` behind a trusted proxy that does not report it.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.address.map(|address| address.ip().to_canonical())
     }
 
     /// A requester with only a key, for access reports.
@@ -82,7 +87,7 @@ impl Requester {
         let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let key = self.caller.key.as_deref();
         match fact {
-            Fact::SourceIp => self.address.map(|address| address.ip().to_canonical().to_string()),
+            Fact::SourceIp => self.ip().map(|ip| ip.to_string()),
             Fact::SecureTransport => Some(self.tls.to_string()),
             Fact::TlsVersion => self.tls_version.map(str::to_owned),
             Fact::Referer => self.referer.as_ref().map(text),
@@ -103,7 +108,7 @@ impl Requester {
             },
             Fact::SignatureVersion => self.caller.signature.map(|version| version.name().to_owned()),
             Fact::SignatureAge => match self.caller.proof {
-                Proof::Query { signed_secs } => {
+                Proof::Query { signed_secs, .. } => {
                     Some((self.now_secs.saturating_sub(signed_secs) * 1000).to_string())
                 }
                 _ => None,

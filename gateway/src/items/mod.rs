@@ -11,7 +11,7 @@ pub(crate) mod answer;
 mod batch;
 pub(crate) mod error;
 mod growth;
-mod poll;
+pub(crate) mod poll;
 mod shared;
 mod single;
 pub(crate) mod types;

@@ -8,18 +8,39 @@ use super::Items;
 use super::answer::{Claimed, cost, cost_of};
 use super::batch::check_bounds;
 use super::error::{ItemResult, check_key, check_keys};
-use super::shared::{WAIT, Wait, WatchedItem, WatchedRange};
+use super::shared::{Counted, WAIT, Wait, WatchedItem, WatchedRange};
 use super::types::{RangePoll, RangeSeen};
-use crate::blocks::budget::Claim;
+use crate::blocks::budget::{Budget, Claim};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
+use crate::limits::K2V_POLL_MEMORY;
 use crate::store::items::TOO_MANY_POLLS;
 use futures::FutureExt as _;
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker};
 use hayloft_proto::k2v::{K2vError, RangeNews};
 use std::time::Duration;
 
+/// Counts a waiting S3 request among the gateway's polls until it is dropped.
+pub struct PollPermit {
+    _memory: Claim,
+    _anonymous_memory: Option<Claim>,
+    _counted: Counted,
+}
+
 impl Items {
+    /// Admits an S3 request that waits like `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
+    /// a public bucket cannot lock out applications.
+    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> Result<PollPermit, DomainError> {
+        let claim = |budget: &Budget| {
+            budget.try_claim(weight * K2V_POLL_MEMORY).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })
+        };
+        Ok(PollPermit {
+            _anonymous_memory: is_anonymous.then(|| claim(&self.polls.anonymous_memory)).transpose()?,
+            _memory: claim(&self.polls.memory)?,
+            _counted: self.polls.count(),
+        })
+    }
+
     /// Polls that have looked, found nothing new, and wait.
     pub fn waiting_polls(&self) -> usize {
         self.polls.waiting()

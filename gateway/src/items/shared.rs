@@ -15,6 +15,7 @@ use hayloft_common::map::HashMap;
 use hayloft_proto::k2v::RangeNews;
 use parking_lot::Mutex;
 use std::hash::Hash;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -71,9 +72,11 @@ type RangePolls = SharedPolls<WatchedRange, RangeNews>;
 pub(super) struct Polls {
     /// For what they wait with.
     pub(super) memory: Budget,
+    /// The share of `memory` that anonymous S3 callers can hold.
+    pub(super) anonymous_memory: Budget,
     pub(super) items: ItemPolls,
     pub(super) ranges: RangePolls,
-    waiting: AtomicUsize,
+    waiting: Arc<AtomicUsize>,
 }
 
 impl Polls {
@@ -81,16 +84,17 @@ impl Polls {
         let memory = Budget::new(most * K2V_POLL_MEMORY, TOO_MANY_POLLS);
         Self {
             memory,
+            anonymous_memory: Budget::new(most * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
             items: SharedPolls::default(),
             ranges: SharedPolls::default(),
-            waiting: AtomicUsize::new(0),
+            waiting: Arc::default(),
         }
     }
 
     /// Counts a poll as waiting, together with others or by itself, until the result is dropped.
-    pub(super) fn count(&self) -> Counted<'_> {
+    pub(super) fn count(&self) -> Counted {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Counted(&self.waiting)
+        Counted(self.waiting.clone())
     }
 
     pub(super) fn waiting(&self) -> usize {
@@ -98,9 +102,9 @@ impl Polls {
     }
 }
 
-pub(super) struct Counted<'a>(&'a AtomicUsize);
+pub(super) struct Counted(Arc<AtomicUsize>);
 
-impl Drop for Counted<'_> {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -4,6 +4,7 @@
 //! turns a call into something that can be authorized. Values come from the parsed request, as the operation will use
 //! them, and only from headers and parameters that the operation honours.
 
+use super::cause::REPLICA;
 use super::copy_source::{COPY_SOURCE, parse_copy_source};
 use super::error::S3Result;
 use super::headers::{ACL, has, text_of};
@@ -97,6 +98,11 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         "ListObjects" | "ListObjectsV2" | "ListObjectVersions" | "ListMultipartUploads" => {
             derived.listing(call.query);
         }
+        "ListenBucketNotification" => {
+            // Events show keys, as a listing does.
+            derived.require("s3:ListBucket", Right::Read);
+            derived.value(Fact::Prefix, call.query.get("prefix").unwrap_or_default());
+        }
         _ => match call.document {
             Document::None => {}
             Document::Tags(tags) => derived.tags(tags),
@@ -108,6 +114,11 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         if creates {
             derived.write_conditions()?;
         }
+    }
+    if operation.changes_objects() && has(headers, REPLICA) {
+        // The header keeps the write out of this bucket's own replication.
+        let is_delete = operation.action == "s3:DeleteObject";
+        derived.require(if is_delete { "s3:ReplicateDelete" } else { "s3:ReplicateObject" }, Right::Write);
     }
     let mut request = derived.request;
     if request.version.is_some() || request.snapshot.is_some() {

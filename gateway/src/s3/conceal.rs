@@ -2,7 +2,7 @@
 
 use super::actions::on_version;
 use super::answer::S3Response;
-use super::error::{Code, S3Error};
+use super::error::{Code, S3Error, S3Result};
 use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, has};
 use crate::auth::AuthError;
 use crate::authorize::{Action, NotAuthorized, Permit, Requester};
@@ -25,6 +25,16 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
         }
         NotAuthorized::Failed(error) => without_internals(requester, error.into()),
     }
+}
+
+/// The result of an operation, as far as the caller may see it.
+pub(super) fn result(permit: &Permit, done: S3Result<S3Response>) -> S3Result<S3Response> {
+    let mut response = done.map_err(|failure| error(permit, failure))?;
+    if permit.awaits_object() {
+        return Err(refusal(&permit.request().requester, permit.denied()));
+    }
+    headers(permit, &mut response);
+    Ok(response)
 }
 
 /// Replaces an operation's error if it would show what exists to a caller who may not know.

@@ -1,7 +1,9 @@
 //! The configuration of the S3 API.
 
+use super::polls::Polls;
 use super::unknown::Unknown;
 use crate::auth::AuthConfig;
+use std::sync::Arc;
 
 #[derive(Debug, Clone)]
 pub struct S3Config {
@@ -10,4 +12,5 @@ pub struct S3Config {
     pub root_domain: Option<String>,
     /// What becomes of headers and parameters that nothing here knows.
     pub unknown: Unknown,
+    pub polls: Arc<Polls>,
 }

@@ -9,6 +9,7 @@
 
 pub mod actions;
 mod answer;
+mod cause;
 pub mod checksum;
 pub mod conceal;
 pub mod condition;
@@ -16,6 +17,7 @@ mod config;
 pub mod copy_source;
 mod encryption;
 pub mod error;
+mod feed_readers;
 mod form;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
@@ -25,6 +27,7 @@ mod object_lock;
 pub mod op;
 pub mod operation;
 pub mod operations;
+mod polls;
 pub mod request;
 pub mod route;
 pub mod strict;
@@ -34,6 +37,7 @@ pub mod xml;
 
 pub use answer::S3Response;
 pub use config::S3Config;
+pub use polls::Polls;
 
 use crate::auth::{Payload, PublicUrl};
 use crate::authorize::Requester;
@@ -141,14 +145,20 @@ impl Api for S3 {
                 headers,
                 url,
                 id: info.id,
+                slot: info.slot,
                 allowed_sizes: None,
                 payload,
                 body,
             };
             if operation.caller == Who::Form {
                 let reply = Box::pin(self.unpack_form(&mut request)).await?;
-                let response =
-                    Box::pin(op::run(self.gateway.clone(), self.config.clone(), request, &row.function));
+                let response = Box::pin(op::run(
+                    self.gateway.clone(),
+                    self.config.clone(),
+                    request,
+                    operation,
+                    &row.function,
+                ));
                 return Ok(reply.response(response.await?));
             }
             let change = operation.changes_bucket().then(|| {
@@ -158,7 +168,8 @@ impl Api for S3 {
                 let who = requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
                 (who, operation.describe_change(&request.bucket))
             });
-            let response = op::run(self.gateway.clone(), self.config.clone(), request, &row.function).await?;
+            let response =
+                op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await?;
             if let Some((who, what)) = change {
                 self.gateway.events.changed(&who, what);
             }

@@ -85,6 +85,13 @@ impl Operation {
         (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))
     }
 
+    /// Whether it can create, change or delete an object, and so cause an event in the change feed.
+    pub fn changes_objects(&self) -> bool {
+        matches!(self.caller, Who::Form | Who::Right(Right::Write))
+            && self.creates() != Some(false)
+            && self.name != "AbortMultipartUpload"
+    }
+
     /// Whether it may take longer than clients wait for the head of an answer.
     pub fn may_take_long(&self) -> bool {
         ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)

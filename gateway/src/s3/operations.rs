@@ -11,7 +11,8 @@ pub use super::operation::Level;
 use super::operation::{Lacking, Operation, Who};
 use crate::domain::Right;
 use hayloft_common::schema::setting::{
-    Accelerate, Cors, OwnershipControls, PublicAccessBlock, RequestPayment, Setting as _, Tagging, Website,
+    Accelerate, Cors, Notification, OwnershipControls, PublicAccessBlock, Replication, RequestPayment,
+    Setting as _, Tagging, Website,
 };
 
 /// An operation, and what runs it.
@@ -140,6 +141,9 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         ("s3:PutLifecycleConfiguration", Owner) => lifecycle::put;
     DELETE Bucket DeleteBucketLifecycle by ["lifecycle"]
         ("s3:PutLifecycleConfiguration", Owner) => lifecycle::delete;
+    GET Bucket ListenBucketNotification by ["events"]
+        takes ["prefix", "suffix", "ping", "hayloft-after"],
+        ("s3:ListenBucketNotification", Read) => listen::listen;
 
     PUT Bucket CreateBucket
         lacks [ETAGS, DATES, NEW_BUCKET]
@@ -290,28 +294,18 @@ pub(super) static SETTINGS: &[&[Row]] = settings! {
     OwnershipControls: GetBucketOwnershipControls PutBucketOwnershipControls DeleteBucketOwnershipControls
         ("BucketOwnershipControls")
         Missing(Code::OwnershipControlsNotFoundError, "The bucket ownership controls were not found");
-};
-
-/// Rows: a setting's name and, if it is answered with a document, its root element; the operations that read and delete it, their
-/// action, and what is answered.
-macro_rules! never_set {
-    ($($name:literal $(<$root:ident>)?: $get:ident $($delete:ident)? ($action:literal) $unset:expr;)*) => {
-        &[$(&[
-            of_setting((stringify!($get), "GET"), &[$name], (concat!("s3:Get", $action), Right::Read),
-                Function::OnBucket(|_, bucket| Box::pin(async move { $unset.answer(concat!($(stringify!($root))?), &bucket) }))),
-            $(of_setting((stringify!($delete), "DELETE"), &[$name], (concat!("s3:Put", $action), Right::Owner),
-                Function::OnBucket(|_, _| Box::pin(async { Ok(setting::delete_nothing()) }))),)?
-        ],)*]
-    };
-}
-
-/// Settings that we lack: they are never set. Programs that read them all go on when that is said in S3's words.
-pub(super) static NEVER_SET: &[&[Row]] = never_set! {
-    "logging" <BucketLoggingStatus>: GetBucketLogging ("BucketLogging") Empty;
-    "notification" <NotificationConfiguration>: GetBucketNotificationConfiguration ("BucketNotification") Empty;
-    "replication": GetBucketReplication DeleteBucketReplication ("ReplicationConfiguration")
+    Notification: GetBucketNotificationConfiguration PutBucketNotificationConfiguration ("BucketNotification") Empty;
+    Replication: GetBucketReplication PutBucketReplication DeleteBucketReplication ("ReplicationConfiguration")
         Missing(Code::ReplicationConfigurationNotFoundError, "The replication configuration was not found");
 };
+
+/// Settings that we lack: they are never set. Programs that read them all go on when that is said in S3's words.
+pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
+    ("GetBucketLogging", "GET"),
+    &["logging"],
+    ("s3:GetBucketLogging", Right::Read),
+    Function::OnBucket(|_, bucket| Box::pin(async move { Empty.answer("BucketLoggingStatus", &bucket) })),
+)]];
 
 pub(super) fn rows() -> impl Iterator<Item = &'static Row> {
     SETTINGS.iter().chain(NEVER_SET).copied().flatten().chain(OPERATIONS)
@@ -378,8 +372,8 @@ mod tests {
         let section = manual.split("\n## ").find(|section| section.starts_with("Operations\n")).unwrap();
         let is_operation = |word: &&str| {
             let verbs = [
-                "Abort", "Complete", "Copy", "Create", "Delete", "Get", "Head", "List", "Post", "Put",
-                "Upload",
+                "Abort", "Complete", "Copy", "Create", "Delete", "Get", "Head", "Listen", "List", "Post",
+                "Put", "Upload",
             ];
             let object = verbs.iter().find_map(|verb| word.strip_prefix(verb));
             object.is_some_and(|object| object.starts_with(|c: char| c.is_ascii_uppercase()))

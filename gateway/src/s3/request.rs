@@ -13,6 +13,7 @@ use crate::domain::{
 };
 use crate::http::body::RequestBody;
 use crate::http::query::Query;
+use crate::http::server::Slot;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::StreamExt as _;
@@ -40,6 +41,7 @@ pub struct S3Request {
     /// `https://host/path`, for `Location`.
     pub url: String,
     pub id: String,
+    pub(super) slot: Slot,
     /// The sizes that a form's policy allows for its file.
     pub(super) allowed_sizes: Option<RangeInclusive<u64>>,
     pub(super) payload: Payload,

@@ -11,6 +11,9 @@ use crate::http::query::Query;
 use http::header::ALLOW;
 use http::{HeaderMap, Method};
 
+/// The parameter that selects the listen call. Clients repeat it for each event name.
+const EVENTS: &str = "events";
+
 /// Finds the operation. `query` without the parameters of a presigned URL.
 pub(super) fn route(
     method: &Method,
@@ -18,6 +21,11 @@ pub(super) fn route(
     query: &Query,
     headers: &HeaderMap,
 ) -> S3Result<&'static Row> {
+    if level == Level::Service && query.has(EVENTS) {
+        return Err(S3Error::not_implemented(
+            "ListenNotification, which listens to all buckets (name one bucket)",
+        ));
+    }
     let is_meant = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
     let mut of_method = operations::rows().filter(is_meant).peekable();
     if of_method.peek().is_none() {
@@ -29,7 +37,7 @@ pub(super) fn route(
     let only_reads = [Method::GET, Method::HEAD].contains(method);
     for (name, value) in query.iter() {
         if row.operation.knows(name) {
-            if query.iter().filter(|(other, _)| *other == name).count() > 1 {
+            if name != EVENTS && query.iter().filter(|(other, _)| *other == name).count() > 1 {
                 return Err(S3Error::argument(name, "", "A query parameter is given more than once."));
             }
         } else if SUB_RESOURCES.contains(&name) || (value.is_empty() && !only_reads) {
@@ -89,7 +97,7 @@ mod tests {
     #[test]
     fn each_operation_is_found() {
         use Level::{Bucket, Object, Service};
-        let table: [(Method, Level, &str, &str, &str); 52] = [
+        let table: [(Method, Level, &str, &str, &str); 53] = [
             (Method::GET, Service, "", "", "ListBuckets"),
             (Method::GET, Service, "x-id=ListBuckets&max-buckets=3", "", "ListBuckets"),
             (Method::PUT, Bucket, "", "", "CreateBucket"),
@@ -104,6 +112,7 @@ mod tests {
             (Method::GET, Bucket, "list-type=2&fetch-owner=true", "", "ListObjectsV2"),
             (Method::GET, Bucket, "uploads&prefix=a", "", "ListMultipartUploads"),
             (Method::GET, Bucket, "versions&key-marker=a", "", "ListObjectVersions"),
+            (Method::GET, Bucket, "events=a&events=b&prefix=&ping=10", "", "ListenBucketNotification"),
             (Method::POST, Bucket, "delete", "", "DeleteObjects"),
             (Method::POST, Bucket, "", "content-type", "PostObject"),
             (Method::GET, Bucket, "encryption", "", "GetBucketEncryption"),
@@ -189,7 +198,8 @@ mod tests {
             }
         }
         for (method, level, query) in [
-            (Method::PUT, Level::Bucket, "replication"),
+            (Method::PUT, Level::Bucket, "logging"),
+            (Method::GET, Level::Service, "events=s3:ObjectCreated:*"),
             (Method::GET, Level::Bucket, "uploads&location"),
             (Method::POST, Level::Bucket, ""),
             (Method::DELETE, Level::Bucket, "versioning"),

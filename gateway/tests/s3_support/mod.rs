@@ -1,8 +1,10 @@
 //! What the S3 tests share: a gateway with its real server over an in-memory store, and a client that signs
 //! by hand, independently of the gateway's code, and can send what no proper client would.
 use crate::replicas::Replicas;
+use crate::waiting::until;
 use hayloft_common::config::K2vApiConfig;
 use hayloft_common::env::Env;
+use hayloft_common::schema::Permissions;
 use hayloft_gateway::auth::AuthConfig;
 use hayloft_gateway::domain::{Gateway, NewKey};
 use hayloft_gateway::http::observe::NoObserver;
@@ -11,7 +13,7 @@ use hayloft_gateway::http::tls::Tls;
 use hayloft_gateway::k2v::K2vApi;
 use hayloft_gateway::limits::DomainConfig;
 use hayloft_gateway::s3::unknown::Unknown;
-use hayloft_gateway::s3::{S3Api, S3Config};
+use hayloft_gateway::s3::{Polls, S3Api, S3Config};
 use hayloft_gateway::sts::WithSts;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha256};
@@ -24,6 +26,8 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) const REGION: &str = "hayloft";
+/// Listeners and waiting reads that the S3 gateway admits at once.
+pub(crate) const MAX_POLLS: usize = 4;
 
 /// A running gateway and a key that may create buckets.
 pub(crate) struct World {
@@ -31,6 +35,31 @@ pub(crate) struct World {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) client: Client,
     pub(crate) stop: CancellationToken,
+}
+
+impl World {
+    /// A client with a new key that has the rights `given` on the bucket `bucket`.
+    pub(crate) async fn with_rights(&self, given: Permissions) -> Client {
+        let row = self.gateway.control.create_key(NewKey::default()).await.unwrap();
+        let bucket = self.gateway.control.resolve("bucket").await.unwrap();
+        self.gateway.control.allow(bucket.id(), &row.id, given).await.unwrap();
+        Client { key: row.id.0, secret: row.secret, ..self.client.clone() }
+    }
+
+    /// Sets a policy that allows `actions` on the bucket `bucket` and its objects.
+    pub(crate) async fn allow(&self, principal: &str, actions: &[&str]) {
+        let policy = serde_json::json!({"Version": "2012-10-17", "Statement": [{
+            "Effect": "Allow", "Principal": {"AWS": principal}, "Action": actions,
+            "Resource": ["arn:aws:s3:::bucket", "arn:aws:s3:::bucket/*"],
+        }]});
+        let answer = self.client.send(ask("PUT", "/bucket?policy").body(policy.to_string())).await;
+        assert!(answer.status < 300, "{}", answer.text());
+    }
+
+    /// Returns when exactly `count` requests are waiting.
+    pub(crate) async fn polls(&self, count: usize) {
+        until("that many polls", async || self.gateway.items.waiting_polls() == count).await;
+    }
 }
 
 impl Drop for World {
@@ -53,6 +82,7 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
         block_size: 64 << 10,
         inline_max: 1000,
         block_ram_buffer_max: 16 << 20,
+        k2v: K2vApiConfig { max_polls: MAX_POLLS, ..K2vApiConfig::default() },
         ..DomainConfig::default()
     };
     let gateway = Gateway::new(env.clone(), Arc::new(Replicas::new(3, 7)), config);
@@ -62,15 +92,19 @@ pub(crate) async fn world_of(change: impl FnOnce(&mut ServerConfig), tls: Option
         .await
         .unwrap();
     let auth = AuthConfig::new("s3", REGION);
-    let s3 =
-        S3Config { auth: auth.clone(), root_domain: Some("s3.test".into()), unknown: Unknown::default() };
+    let stop = CancellationToken::new();
+    let s3 = S3Config {
+        auth: auth.clone(),
+        root_domain: Some("s3.test".into()),
+        unknown: Unknown::default(),
+        polls: Polls::new(env.clone(), stop.clone()),
+    };
     let api = S3Api::new(gateway.clone(), env.clone(), s3);
     let api = Arc::new(WithSts::new(api, gateway.clone(), env.clone(), &auth));
     let mut config = ServerConfig::new("s3");
     change(&mut config);
     let server = Server::bind(env, "127.0.0.1:0", config, tls, api, Arc::new(NoObserver)).await.unwrap();
     let addr = server.local_addr();
-    let stop = CancellationToken::new();
     let stopped = stop.clone();
     #[expect(clippy::disallowed_methods, reason = "the test's own task")]
     tokio::spawn(server.run(stopped));

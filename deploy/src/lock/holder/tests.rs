@@ -14,6 +14,8 @@ struct Memory {
     down: bool,
     /// This many of the next writes fail to connect.
     unsent: u64,
+    /// Whether it holds a read until the lock changes, as Hayloft does.
+    can_wait: bool,
 }
 
 #[derive(Clone, Default)]
@@ -28,6 +30,17 @@ impl Object for Shared {
             return Err(LockError::Unavailable("down".into()));
         }
         Ok(memory.seen.clone())
+    }
+
+    async fn wait(&self, known: &Seen, seconds: u64) -> Result<Option<Seen>, LockError> {
+        let changed = async {
+            let is_waiting = |memory: &Memory| memory.can_wait && memory.seen.as_ref() == Some(known);
+            while is_waiting(&self.0.lock()) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        let _ = tokio::time::timeout(Duration::from_secs(seconds), changed).await;
+        self.get().await
     }
 
     async fn put(&self, replaces: &Replaces, state: &LockState) -> Result<Wrote, LockError> {
@@ -117,6 +130,33 @@ async fn a_dead_holders_lock_is_taken_over_and_the_holder_gets_to_know() {
     assert!(held.until() < next.sent && next.state.fence == 2);
     assert_eq!(one.renew(&mut held).await.unwrap(), Renewed::Lost);
     assert!(object.0.lock().looks < 30, "that is polling");
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_a_store_that_waits_the_lock_changes_hands_at_once() {
+    let (env, object) = (env(), Shared::default());
+    object.0.lock().can_wait = true;
+    let client = || async {
+        let lock = lock(&env, &object);
+        let held = lock.acquire(&want(None)).await.unwrap().unwrap();
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(lock.release(held.token()).await.unwrap());
+    };
+    tokio::join!(client(), client(), client());
+    assert!(env.now() < Duration::from_millis(60_100), "{:?}", env.now());
+    assert!(object.0.lock().looks < 20, "that is polling");
+}
+
+#[tokio::test(start_paused = true)]
+async fn with_a_store_that_waits_the_time_limit_and_the_lease_still_apply() {
+    let (env, object) = (env(), Shared::default());
+    object.0.lock().can_wait = true;
+    let (one, two) = (lock(&env, &object), lock(&env, &object));
+    one.acquire(&want(None)).await.unwrap().unwrap();
+    assert_eq!(two.acquire(&want(Some(5))).await.unwrap(), None);
+    assert_eq!(env.now().as_secs(), 5);
+    two.acquire(&want(None)).await.unwrap().unwrap();
+    assert_eq!(env.now().as_secs(), 5 + 33);
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ use crate::authorize::{self, AccessRequest, Action, NotAuthorized, Permit};
 use crate::domain::{BodyMemory, CallerAccess, DomainError, Gateway, Right, VersionName};
 use crate::rows;
 use crate::s3::actions::{self, Call, Document, on_version};
+use crate::s3::cause::REPLICA;
 use crate::s3::copy_source::CopySource;
 use crate::s3::encryption::Requested;
 use crate::s3::error::{Code, S3Error, S3Result};
@@ -26,8 +27,9 @@ const MAX_DELETE_BODY: usize = 8 << 20;
 const MAX_BODY: usize = 64 << 10;
 /// Steps of policy evaluation that the entries of one DeleteObjects share.
 const MAX_BATCH_STEPS: usize = 64 * MAX_STEPS;
-/// GET operations that a snapshot lacks: it has one version of each object and no uploads.
-const NOT_IN_SNAPSHOTS: [&str; 3] = ["ListObjectVersions", "ListMultipartUploads", "ListParts"];
+/// GET operations that a snapshot lacks: it has one version of each object, no uploads and no events.
+const NOT_IN_SNAPSHOTS: [&str; 4] =
+    ["ListenBucketNotification", "ListObjectVersions", "ListMultipartUploads", "ListParts"];
 
 /// An authorized operation: what every function in this folder works on.
 pub(in crate::s3) struct Context {
@@ -140,6 +142,24 @@ impl Context {
         Ok(())
     }
 
+    /// Authenticates and authorizes a long-running read again, as of now, and replaces its permit.
+    pub(super) async fn reauthorize(&mut self) -> S3Result<()> {
+        let before = self.permit()?.bucket().clone();
+        let requester = &mut self.request.requester;
+        requester.now_secs = self.config.polls.env.wall_millis() / 1000;
+        requester.caller.refresh(requester.now_secs, self.gateway.as_ref()).await?;
+        self.authorize_one().await?;
+        let permit = self.permit()?;
+        if permit.bucket().id() == before.id() {
+            Ok(())
+        } else if permit.awaits_object() {
+            Err(self.refusal(permit.denied()))
+        } else {
+            // The name now belongs to another bucket.
+            Err(self.refusal(DomainError::NoSuchBucket { name: before.name.clone() }.into()))
+        }
+    }
+
     async fn authorize_without_bucket(&mut self) -> S3Result<()> {
         self.request.key()?;
         if self.request.operation.level == Level::Bucket {
@@ -189,6 +209,9 @@ impl Context {
             headers.extend(
                 entry.etag.as_deref().and_then(|etag| etag.parse().ok()).map(|etag| (header::IF_MATCH, etag)),
             );
+            if let Some(replica) = request.headers.get(REPLICA) {
+                headers.insert(REPLICA, replica.clone());
+            }
             let plain = Call::plain(&DELETE_OBJECT, &request.bucket, &entry.key);
             let call = Call { version: entry.version, headers: &headers, ..plain };
             let wanted = actions::access_request(request.requester.clone(), call);

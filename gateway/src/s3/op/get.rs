@@ -1,6 +1,6 @@
 //! GetObject and HeadObject: conditions, ranges, parts, and the headers of an object.
 
-use super::{Context, empty, lifecycle, set, set_checksum, set_etag, set_expiry};
+use super::{Context, empty, lifecycle, set, set_checksum, set_etag, set_expiry, wait};
 use crate::domain::{Bucket, ObjectHead, OpenObject, PartView};
 use crate::http::body::ResponseBody;
 use crate::http::conditional::{Conditions, Verdict};
@@ -8,7 +8,7 @@ use crate::http::date;
 use crate::http::query::Query;
 use crate::http::range::{self, ByteRange, RangeSpec};
 use crate::s3::error::{Code, S3Error, S3Result, precondition_failed};
-use crate::s3::headers::{date_of, text_of, to_answer};
+use crate::s3::headers::{date_of, has, text_of, to_answer};
 use crate::s3::{S3Response, checksum};
 use futures::StreamExt as _;
 use http::header::CONTENT_RANGE;
@@ -18,7 +18,14 @@ use std::io;
 use std::sync::Arc;
 
 pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let part = prepare(&cx)?;
+    if has(&cx.request.headers, wait::HEADER) {
+        return Box::pin(wait::read(cx, |cx, bucket| Box::pin(get_now(cx, bucket)))).await;
+    }
+    get_now(&cx, &bucket).await
+}
+
+async fn get_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
+    let part = prepare(cx)?;
     let wanted = match cx.request.header("range")?.and_then(range::parse) {
         None => Some(0..u64::MAX),
         Some(RangeSpec::From { first, last }) => {
@@ -28,20 +35,20 @@ pub(in crate::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3R
     };
     let (objects, key) = (&cx.gateway.objects, cx.object_key()?);
     let open = match cx.version() {
-        None => cx.gateway.overlay.open(&bucket, key, part, wanted).await,
-        Some(name) => Box::pin(objects.open_version(&bucket, key, name, part)).await,
+        None => cx.gateway.overlay.open(bucket, key, part, wanted).await,
+        Some(name) => Box::pin(objects.open_version(bucket, key, name, part)).await,
     };
     let mut open = match open {
         Ok(open) => open,
-        Err(error) => return Err(cx.missing(&bucket, error).await),
+        Err(error) => return Err(cx.missing(bucket, error).await),
     };
     cx.check_object(&open.head)?;
     open.head.unlock(cx.encryption.customer_key())?;
     let encryption = open.head.encryption();
-    let (version, expiry) = (open.head.version.id, expiry(&cx, &bucket, &open.head).await?);
+    let (version, expiry) = (open.head.version.id, expiry(cx, bucket, &open.head).await?);
     let mut response = answer_read(&cx.request.headers, &cx.request.query, open)?;
     cx.report_encryption(&mut response, &encryption);
-    cx.tell_version(response.headers_mut(), &bucket, version).await?;
+    cx.tell_version(response.headers_mut(), bucket, version).await?;
     set_expiry(response.headers_mut(), expiry.as_deref());
     Ok(response)
 }
@@ -59,18 +66,25 @@ pub fn answer_read(headers: &HeaderMap, query: &Query, open: OpenObject) -> S3Re
 }
 
 pub(in crate::s3) async fn head(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let part = prepare(&cx)?;
+    if has(&cx.request.headers, wait::HEADER) {
+        return Box::pin(wait::read(cx, |cx, bucket| Box::pin(head_now(cx, bucket)))).await;
+    }
+    head_now(&cx, &bucket).await
+}
+
+async fn head_now(cx: &Context, bucket: &Bucket) -> S3Result<S3Response> {
+    let part = prepare(cx)?;
     let name = cx.version();
-    let mut head = match cx.gateway.overlay.head(&bucket, cx.object_key()?, name, part).await {
+    let mut head = match cx.gateway.overlay.head(bucket, cx.object_key()?, name, part).await {
         Ok(head) => head,
-        Err(error) => return Err(cx.missing(&bucket, error).await),
+        Err(error) => return Err(cx.missing(bucket, error).await),
     };
     cx.check_object(&head)?;
     head.unlock(cx.encryption.customer_key())?;
     let mut response = answer_head(&cx.request.headers, &cx.request.query, &head)?.0;
     cx.report_encryption(&mut response, &head.encryption());
-    cx.tell_version(response.headers_mut(), &bucket, head.version.id).await?;
-    set_expiry(response.headers_mut(), expiry(&cx, &bucket, &head).await?.as_deref());
+    cx.tell_version(response.headers_mut(), bucket, head.version.id).await?;
+    set_expiry(response.headers_mut(), expiry(cx, bucket, &head).await?.as_deref());
     Ok(response)
 }
 

@@ -11,6 +11,7 @@ pub(super) mod encryption;
 pub(super) mod get;
 pub(super) mod lifecycle;
 pub(super) mod list;
+pub(super) mod listen;
 pub(super) mod lock;
 pub(super) mod multipart;
 pub(super) mod policy;
@@ -18,6 +19,7 @@ pub(super) mod put;
 pub(super) mod setting;
 pub(super) mod tags;
 pub(super) mod versioning;
+mod wait;
 
 use authorized::Context;
 use context::{
@@ -27,15 +29,16 @@ use context::{
 pub use get::answer_read;
 
 use super::answer::{Running, S3Response};
-use super::conceal;
 use super::config::S3Config;
 use super::encryption::Requested;
 use super::error::{Code, S3Result};
 use super::keep_alive::{self, RequestDetails};
+use super::operation::Operation;
 use super::request::S3Request;
 use super::strict;
+use super::{cause, conceal};
 use crate::auth::AuthError;
-use crate::domain::{Bucket, Gateway};
+use crate::domain::{Bucket, Gateway, caused_by};
 use std::sync::Arc;
 
 /// What runs an operation.
@@ -45,11 +48,12 @@ pub(super) enum Function {
     OnBucket(fn(Context, Arc<Bucket>) -> Running),
 }
 
-/// Authorizes a request and runs its operation.
+/// Authorizes a request and runs its operation. For a form, `sent` is PostObject and `request` the PutObject that it stands for.
 pub(super) async fn run(
     gateway: Arc<Gateway>,
     config: Arc<S3Config>,
     request: S3Request,
+    sent: &'static Operation,
     function: &'static Function,
 ) -> S3Result<S3Response> {
     let operation = request.operation;
@@ -72,6 +76,7 @@ pub(super) async fn run(
         }
     };
     let permit = cx.permit().ok().cloned();
+    let cause = sent.changes_objects().then(|| cause::of(sent.name, &cx.request)).transpose()?;
     let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
         (Function::Alone(function), _) => function(cx),
         (Function::OnBucket(function), Some(bucket)) => {
@@ -83,15 +88,14 @@ pub(super) async fn run(
     if permit.as_ref().is_some_and(|permit| permit.is_create_only()) {
         running = only_new(running);
     }
+    if let Some(cause) = cause {
+        // The cause belongs to the boxed future, so it still applies when a keep-alive body continues the operation.
+        running = Box::pin(caused_by(cause, running));
+    }
     let guarded = async move {
         let done = running.await;
         let Some(permit) = permit else { return done };
-        let mut response = done.map_err(|error| conceal::error(&permit, error))?;
-        if permit.awaits_object() {
-            return Err(conceal::refusal(&permit.request().requester, permit.denied()));
-        }
-        conceal::headers(&permit, &mut response);
-        Ok(response)
+        conceal::result(&permit, done)
     };
     match at {
         Some(at) => keep_alive::respond(Box::pin(guarded), at).await,

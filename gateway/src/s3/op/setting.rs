@@ -85,11 +85,6 @@ pub(in crate::s3) async fn delete<S: Setting>(cx: Context, bucket: Arc<Bucket>) 
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-/// There is nothing to delete.
-pub(in crate::s3) fn delete_nothing() -> S3Response {
-    empty(StatusCode::NO_CONTENT)
-}
-
 pub(super) fn refused(why: Refusal) -> S3Error {
     why.into()
 }

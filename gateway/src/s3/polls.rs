@@ -1,0 +1,26 @@
+//! The state that long-running S3 requests share: listeners, and reads that wait for an object.
+
+use super::feed_readers::FeedReaders;
+use hayloft_common::env::Env;
+use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
+
+/// One for a gateway.
+pub struct Polls {
+    pub(super) env: Env,
+    pub(super) stop: CancellationToken,
+    pub(super) readers: FeedReaders,
+}
+
+impl Polls {
+    /// `env` tells the cluster's time. All waiting requests end when `stop` is cancelled.
+    pub fn new(env: Env, stop: CancellationToken) -> Arc<Self> {
+        Arc::new(Self { readers: FeedReaders::new(env.clone()), env, stop })
+    }
+}
+
+impl std::fmt::Debug for Polls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Polls").finish_non_exhaustive()
+    }
+}
