@@ -132,6 +132,7 @@ endpoints! {
     VerifyBucketOrigin POST,
     RemoveBucketOrigin POST,
     ExportObjects POST,
+    VerifyReplica POST,
     ListTargets GET,
     GetTargetInfo GET,
     CreateTarget POST,

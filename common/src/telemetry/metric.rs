@@ -1,9 +1,10 @@
-//! The metrics of a node, in Prometheus' text form: every name and label stands in this file.
+//! The metrics of a node, in Prometheus' text form: every name and label stands in this file or in `feed.rs`.
 //!
 //! Names and labels are those that dashboards of this field already read (`api_s3_…`, `block_…`, `rpc_…`,
 //! `table_…`, `cluster_…`). Where those carry the prefix `garage_`, ours is `hayloft_` and the same series is
 //! given under the old name too. A registry belongs to one node. Recording never fails and never blocks.
 
+use super::feed::FeedMetrics;
 use super::process;
 use prometheus::core::Collector;
 use prometheus::{
@@ -128,7 +129,12 @@ impl Metrics {
         self.add(IntGauge::new(name, help))
     }
 
-    fn int_gauges(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntGaugeVec, MetricError> {
+    pub(super) fn int_gauges(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> Result<IntGaugeVec, MetricError> {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
@@ -454,6 +460,7 @@ pub struct ClusterMetrics {
     pub failed_links: IntGauge,
     pub key_generation: IntGauge,
     pub oldest_key_generation: IntGauge,
+    pub feeds: FeedMetrics,
     rejected_rows: IntCounterVec,
     replication_factor: [IntGauge; 2],
 }
@@ -505,6 +512,7 @@ impl ClusterMetrics {
                 "hayloft_encryption_oldest_generation",
                 "The oldest key generation that is accepted; below the newest during a conversion or rotation",
             )?,
+            feeds: FeedMetrics::new(m)?,
             rejected_rows: m.int_counters("hayloft_rejected_rows_total", "Rows from a storage node that failed authentication", &["id"])?,
             replication_factor: [factor("hayloft_replication_factor")?, factor("garage_replication_factor")?],
         })
@@ -579,7 +587,7 @@ pub fn waiting_polls(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge("hayloft_k2v_waiting_polls", "K2V polls waiting for a change")
 }
 
-fn as_gauge(value: u64) -> i64 {
+pub(super) fn as_gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 

@@ -5,6 +5,7 @@
 //! ([`metric`]) belong to a node, not to the process: the simulator runs many nodes in one.
 
 pub mod catalog;
+pub mod feed;
 pub mod libraries;
 pub mod metric;
 mod process;

@@ -1,6 +1,7 @@
 //! `hayloft bucket`: buckets, their names, and who may use them.
 
 use super::bucket_text::{report, show_list};
+use super::feed::{self, FeedOptions, NotifyOptions, ReplicateOptions};
 use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
 use super::origin::{self, ExportOptions, OriginCommand};
 use super::protect::{self, RestoreOptions};
@@ -50,6 +51,20 @@ pub enum BucketCommand {
     Origin(OriginCommand),
     /// Export a bucket to another S3 store, for example to roll back a migration
     Export(ExportOptions),
+    /// Send a bucket's events to a webhook target
+    #[command(
+        after_help = "Examples:\n  hayloft bucket notify photos --to thumbs --event put --suffix .jpg\n  \
+        hayloft bucket notify photos --off"
+    )]
+    Notify(NotifyOptions),
+    /// Copy a bucket to an S3 target continuously
+    #[command(after_help = "Examples:\n  hayloft bucket replicate photos --to offsite/photos-copy\n  \
+        hayloft bucket replicate photos --off")]
+    Replicate(ReplicateOptions),
+    /// Show the backlog and errors of notifications and replication, or set how long their events are kept
+    Feed(FeedOptions),
+    /// Compare a bucket with its replica; exits with 1 if any object is missing or differs
+    Verify(origin::VerifyOptions),
     /// Delete an empty bucket
     Delete {
         /// Name or id of the bucket
@@ -217,19 +232,11 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::Restore(options) => protect::restore(client, options).await,
         BucketCommand::Origin(command) => origin::run(client, command).await,
         BucketCommand::Export(options) => origin::export(client, options).await,
-        BucketCommand::Create { name, protect } => {
-            let body = CreateBucket { global_alias: Some(name.clone()), local_alias: None };
-            let json = client.post(Endpoint::CreateBucket, &[], &body).await?;
-            let bucket: BucketInfo = read(Endpoint::CreateBucket, &json)?;
-            if let Some(days) = protect {
-                return protect::protect(client, name, &bucket, *days).await;
-            }
-            let text = format!(
-                "Bucket {name} created (id {}).\nGrant access with `hayloft bucket allow {name} --read --write --key KEY`.\n",
-                bucket.id
-            );
-            Ok(Report::new(json, text))
-        }
+        BucketCommand::Notify(options) => feed::notify(client, options).await,
+        BucketCommand::Replicate(options) => feed::replicate(client, options).await,
+        BucketCommand::Feed(options) => feed::feed(client, options).await,
+        BucketCommand::Verify(options) => origin::verify_replica(client, options).await,
+        BucketCommand::Create { name, protect } => create(client, name, *protect).await,
         BucketCommand::Delete { bucket, yes } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
@@ -280,6 +287,20 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::Allow(rights) => permit(client, Endpoint::AllowBucketKey, rights).await,
         BucketCommand::Deny(rights) => permit(client, Endpoint::DenyBucketKey, rights).await,
     }
+}
+
+async fn create(client: &Client, name: &str, protect: Option<u32>) -> anyhow::Result<Report> {
+    let body = CreateBucket { global_alias: Some(name.to_owned()), local_alias: None };
+    let json = client.post(Endpoint::CreateBucket, &[], &body).await?;
+    let bucket: BucketInfo = read(Endpoint::CreateBucket, &json)?;
+    if let Some(days) = protect {
+        return protect::protect(client, name, &bucket, days).await;
+    }
+    let text = format!(
+        "Bucket {name} created (id {}).\nGrant access with `hayloft bucket allow {name} --read --write --key KEY`.\n",
+        bucket.id
+    );
+    Ok(Report::new(json, text))
 }
 
 /// Exits with code 2, as for any other invalid argument.

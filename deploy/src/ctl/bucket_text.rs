@@ -1,5 +1,6 @@
 //! Buckets as text for people.
 
+use super::feed;
 use super::find::bucket_label;
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights};
 use super::table::{Table, shown};
@@ -76,6 +77,7 @@ fn show(bucket: &BucketInfo) -> String {
         ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
         ("Versioning", versioning(bucket).into()),
     ];
+    pairs.extend(feed::summary(bucket));
     if bucket.has_origin {
         pairs.push((
             "Migration",

@@ -240,7 +240,7 @@ pub(super) fn one_line(status: &EncryptionStatus) -> String {
 fn show(info: &EncryptionInfo) -> String {
     let meaning = match info.status.state {
         EncryptionState::Off => {
-            "Whoever controls a storage node can read the data on it, and the S3 secret keys."
+            "Anyone with access to a storage node can read the data on it, including the S3 secret keys."
         }
         EncryptionState::Converting => {
             "New data is encrypted. Storage nodes still hold plaintext. To wait: hayloft encryption --wait"

@@ -8,6 +8,7 @@ mod bucket_text;
 mod document;
 mod encryption;
 mod events;
+mod feed;
 mod find;
 mod import;
 mod key;
@@ -26,6 +27,7 @@ mod signer;
 mod snapshot;
 mod status;
 pub mod table;
+mod target;
 mod token;
 
 pub use report::Report;
@@ -201,6 +203,14 @@ pub enum Command {
             hayloft bucket create backups --protect 30d\n  hayloft bucket set-quotas photos --max-size 500GB"
     )]
     Bucket(bucket::BucketCommand),
+    /// Manage the webhooks and S3 stores that receive notifications, health alerts and replicas
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  hayloft target add thumbs --webhook https://app.example.org/hook --bucket photos\n  \
+            hayloft target add phone --webhook https://ntfy.example.org/hayloft --format text --alerts\n  \
+            hayloft target add offsite --url https://s3.example.net --key ID --secret-file secret --bucket photos"
+    )]
+    Target(target::TargetCommand),
     /// Import keys, permissions and buckets from another store; a dry run without --yes
     #[command(
         subcommand,
@@ -233,6 +243,7 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         Command::Key(command) => key::run(client, command).await,
         Command::Token(command) => token::run(client, command).await,
         Command::Bucket(command) => bucket::run(client, command).await,
+        Command::Target(command) => target::run(client, command).await,
         Command::Import(command) => import::run(client, command).await,
     }
 }

@@ -1,10 +1,10 @@
 //! `hayloft status`: nodes, roles and health.
 
-use super::encryption;
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields, show_steps};
 use super::table::{Table, shown};
+use super::{encryption, feed};
 use crate::client::{Client, read};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
@@ -108,7 +108,10 @@ fn routes(status: &ClusterStatus) -> String {
 }
 
 fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
-    let mut text = nodes(status, health) + &disks(&status.nodes) + &routes(status);
+    let mut text = nodes(status, health)
+        + &disks(&status.nodes)
+        + &routes(status)
+        + &feed::status_section(&health.feeds);
     text.push('\n');
     let mut pairs = vec![("Health", verdict(health))];
     if let Some(redundancy) = health.redundancy {

@@ -7,7 +7,7 @@ use hayloft_common::schema::setting::Kind;
 use serde_json::{Value, json};
 
 /// Fields that the AWS CLI names differently from the XML, in any setting and at any depth.
-const RENAMED: [(&str, &str); 10] = [
+const RENAMED: [(&str, &str); 18] = [
     ("CORSRules", "CORSRule"),
     ("AllowedOrigins", "AllowedOrigin"),
     ("AllowedMethods", "AllowedMethod"),
@@ -18,6 +18,14 @@ const RENAMED: [(&str, &str); 10] = [
     ("Transitions", "Transition"),
     ("NoncurrentVersionTransitions", "NoncurrentVersionTransition"),
     ("MFADelete", "MfaDelete"),
+    ("QueueConfigurations", "QueueConfiguration"),
+    ("TopicConfigurations", "TopicConfiguration"),
+    ("LambdaFunctionConfigurations", "CloudFunctionConfiguration"),
+    ("QueueArn", "Queue"),
+    ("TopicArn", "Topic"),
+    ("LambdaFunctionArn", "CloudFunction"),
+    ("Events", "Event"),
+    ("FilterRules", "FilterRule"),
 ];
 
 /// `names`: the bucket's global aliases. The error says what is wrong with the document.
@@ -59,6 +67,13 @@ fn convert_fields(value: &mut Value) {
         match (name.as_str(), &*value) {
             ("TagSet", Value::Array(_)) => *value = json!({ "Tag": value.take() }),
             ("RoutingRules", Value::Array(_)) => *value = json!({ "RoutingRule": value.take() }),
+            // Only a notification's filter has an object under `Key`.
+            ("Filter", filter)
+                if filter["Key"].is_object()
+                    && filter.as_object().is_some_and(|fields| fields.len() == 1) =>
+            {
+                *value = json!({ "S3Key": value["Key"].take() });
+            }
             ("Tag", Value::Object(_)) => *value = json!([value.take()]),
             // The AWS CLI reads a time without a zone as UTC.
             ("Date", Value::String(date)) if date.ends_with("T00:00:00") => {

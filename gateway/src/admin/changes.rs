@@ -2,11 +2,14 @@
 //!
 //! Only fields that are named here reach the log, so no secret can.
 
+use super::health::bucket_name;
 use super::{Admin, Call};
 use crate::http::body::ResponseBody;
 use hayloft_common::config::size::{human_duration, human_size};
+use hayloft_common::id::BucketId;
 use hayloft_common::schema::KeyId;
-use hayloft_proto::admin::{Endpoint, PerNode};
+use hayloft_common::schema::setting::{Destination, Webhook};
+use hayloft_proto::admin::{Endpoint, ExportObjects, ExportedObjects, PerNode};
 use http::Response;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -14,6 +17,8 @@ use std::time::Duration;
 
 /// Longest description, in characters.
 const MAX_LENGTH: usize = 250;
+/// Buckets of a target that a description names.
+const MAX_NAMED_BUCKETS: usize = 5;
 
 /// Endpoints that change nothing, although some are POST.
 fn is_read_only(endpoint: Endpoint) -> bool {
@@ -27,8 +32,15 @@ fn is_read_only(endpoint: Endpoint) -> bool {
             E::GetWorkerVariable,
             E::GetBlockInfo,
             E::VerifyBucketOrigin,
+            E::VerifyReplica,
         ]
         .contains(&endpoint)
+}
+
+/// Whether this is the call that `hayloft bucket export --follow` repeats for as long as it runs.
+pub(super) fn is_export_poll(endpoint: Endpoint, call: &Call) -> bool {
+    endpoint == Endpoint::ExportObjects
+        && call.json().is_ok_and(|request: ExportObjects| request.changes_after.is_some())
 }
 
 /// A field as plain text; empty if it is missing.
@@ -105,6 +117,49 @@ fn bucket_details(body: &Value) -> String {
     details(fields.into_iter().flatten().chain(settings))
 }
 
+/// `buckets` are the names of the first buckets in the request.
+fn target_details(body: &Value, buckets: &[String]) -> String {
+    let address = |kind: &str, url: &Value| {
+        let destination = Destination::Webhook(Webhook { url: text(url), ..Webhook::default() });
+        url.is_string().then(|| format!("{kind} {}", destination.address()))
+    };
+    let switch =
+        |name: &str, on: &Value| on.as_bool().map(|on| format!("{name} {}", if on { "on" } else { "off" }));
+    let secret = |name: &str, value: &Value| {
+        value.as_str().map(|value| format!("{name} {}", if value.is_empty() { "removed" } else { "set" }))
+    };
+    let listed = body["buckets"].as_array().map(|all| match all.len() - buckets.len() {
+        0 if buckets.is_empty() => "no buckets listed".to_owned(),
+        0 => format!("buckets {}", buckets.join(" ")),
+        more => format!("buckets {} and {more} more", buckets.join(" ")),
+    });
+    let fields = [
+        address("webhook at", &body["webhook"]),
+        address("S3 store at", &body["endpoint"]),
+        switch("all buckets", &body["allBuckets"]),
+        switch("alerts", &body["alerts"]),
+        Some(around("format ", &body["format"], "")),
+        Some(around("key ", &body["accessKeyId"], "")),
+        secret("token", &body["token"]),
+        secret("secret key", &body["secretAccessKey"]),
+        secret("CA certificates", &body["caCertificates"]),
+        listed,
+    ];
+    details(fields.into_iter().flatten())
+}
+
+fn feed_details(body: &Value) -> String {
+    let keep =
+        body["keepSecs"].as_u64().map(|secs| format!("keep {}", human_duration(Duration::from_secs(secs))));
+    details([keep.unwrap_or_default(), around("at most ", &body["maxEvents"], " events")])
+}
+
+fn skipped_events(body: &Value) -> String {
+    let which =
+        if body["all"] == true { "all waiting notifications" } else { "the oldest failing notification" };
+    format!("{which} for the target{}", quoted(&body["target"]))
+}
+
 fn rights(body: &Value) -> String {
     let named: Vec<_> =
         ["read", "write", "owner"].into_iter().filter(|name| body["permissions"][name] == true).collect();
@@ -133,6 +188,8 @@ impl Admin {
         }
         let sentence = if let Some(sentence) = self.credential_change(endpoint, call, &body).await {
             sentence
+        } else if let Some(sentence) = self.target_change(endpoint, call, &body).await {
+            sentence
         } else if let Some(sentence) = self.bucket_change(endpoint, call, &body).await {
             sentence
         } else {
@@ -145,11 +202,16 @@ impl Admin {
     /// answer has status 200 even when every node failed. A change that succeeded nowhere is not recorded.
     pub(super) fn with_outcome(
         &self,
+        endpoint: Endpoint,
         what: String,
         call: &Call,
         response: &Response<ResponseBody>,
     ) -> Option<String> {
         let ResponseBody::Full(body) = response.body() else { return Some(what) };
+        let is_empty = |export: ExportedObjects| export.copied == 0 && export.deleted == 0;
+        if is_export_poll(endpoint, call) && serde_json::from_slice(body).is_ok_and(is_empty) {
+            return None;
+        }
         let Ok(PerNode::<IgnoredAny> { success, error }) = serde_json::from_slice(body) else {
             return Some(what);
         };
@@ -196,6 +258,37 @@ impl Admin {
         })
     }
 
+    async fn target_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
+        use Endpoint as E;
+        let verb = match endpoint {
+            E::CreateTarget => "added",
+            E::UpdateTarget => "changed",
+            E::DeleteTarget => "removed",
+            E::TestTarget => "tested",
+            _ => return None,
+        };
+        let mut buckets = Vec::new();
+        for id in body["buckets"].as_array().into_iter().flatten().take(MAX_NAMED_BUCKETS) {
+            let row = match text(id).parse() {
+                Ok(id) => self.gateway.control.bucket_row(id).await.ok(),
+                Err(_) => None,
+            };
+            buckets.push(row.map_or_else(|| text(id), |row| bucket_name(&row)));
+        }
+        let force = if call.query.get("force") == Some("true") { ", with force" } else { "" };
+        let name = call.query.get("name").unwrap_or_default();
+        Some(format!("{verb} the target \"{name}\"{force}{}", target_details(body, &buckets)))
+    }
+
+    /// What the deletion of a bucket drops from its feed; empty if nothing, or if the feed cannot be read.
+    async fn dropped_events(&self, id: BucketId) -> String {
+        let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
+        details(subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
+            let about = if subscriber.backlog_capped { "more than " } else { "" };
+            format!("dropped {about}{} events for the target \"{}\"", subscriber.backlog, subscriber.target)
+        }))
+    }
+
     async fn bucket_change(&self, endpoint: Endpoint, call: &Call, body: &Value) -> Option<String> {
         use Endpoint as E;
         if endpoint == E::CreateBucket {
@@ -224,7 +317,9 @@ impl Admin {
         let name = quoted(&body["name"]);
         Some(match endpoint {
             E::UpdateBucket => format!("changed {bucket}{}", bucket_details(body)),
-            E::DeleteBucket => format!("deleted {bucket}"),
+            E::DeleteBucket => format!("deleted {bucket}{}", self.dropped_events(id.parse().ok()?).await),
+            E::UpdateBucketFeed => format!("changed the feed of {bucket}{}", feed_details(body)),
+            E::SkipFeedEvents => format!("skipped {} of {bucket}", skipped_events(body)),
             E::AddBucketAlias => format!("added {alias} to {bucket}"),
             E::RemoveBucketAlias => format!("removed {alias} from {bucket}"),
             E::AllowBucketKey => format!("granted {} on {bucket} to {key}", rights(body)),
@@ -318,5 +413,20 @@ impl Admin {
             E::PurgeBlocks => format!("purged lost blocks{}", around(": ", body, "")),
             other => format!("called {}", other.name()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_target_is_described_without_its_secrets() {
+        let body = json!({"webhook": "https://chat.example/hooks/SECRET", "token": "SECRET", "alerts": true, "buckets": ["1", "2"]});
+        assert_eq!(
+            target_details(&body, &["photos".to_owned()]),
+            ": webhook at https://chat.example, alerts on, token set, buckets photos and 1 more"
+        );
     }
 }

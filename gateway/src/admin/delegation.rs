@@ -3,6 +3,8 @@
 use super::state::Holder;
 use crate::domain::TokenChange;
 use hayloft_common::schema::AdminTokenRow;
+use hayloft_common::schema::setting::Target;
+use hayloft_proto::admin::Endpoint;
 
 /// The scope for `/metrics`.
 pub(super) const METRICS: &str = "Metrics";
@@ -52,6 +54,18 @@ impl Holder {
         let expires_ms = new.expires_ms.unwrap_or(self.expires_ms());
         self.check_grant(new.scope.as_deref().unwrap_or_default(), expires_ms)?;
         Ok(TokenChange { expires_ms: Some(expires_ms), ..new })
+    }
+
+    /// Checks a target that the holder creates or changes. Its address receives objects or their names, or the cluster's health, so
+    /// the holder must be allowed to obtain those directly.
+    pub(super) fn authorize_target(&self, target: &Target) -> Result<(), Escalation> {
+        if target.all_buckets || !target.buckets.is_empty() {
+            self.require(Endpoint::ExportObjects.name(), "set up a target that buckets may use")?;
+        }
+        if target.alerts {
+            self.require(Endpoint::GetClusterHealth.name(), "set up a target for health alerts")?;
+        }
+        Ok(())
     }
 
     /// Any token may be restricted. A token may be extended only if the holder could have created the result.

@@ -1,5 +1,6 @@
 //! Events: problems and layout changes that a gateway observes, and ListEvents.
 
+use super::changes::is_export_poll;
 use super::{Admin, AdminError, Call};
 use hayloft_common::layout::Phase;
 use hayloft_proto::admin::{Endpoint, EventKind, EventList};
@@ -23,9 +24,12 @@ pub(super) struct Watched {
     layout: Option<(u64, Phase)>,
 }
 
-/// A problem's text without its figures, which change while it lasts.
-fn gist(problem: &str) -> String {
-    let is_figure = |word: &&str| word.starts_with(|c: char| c.is_ascii_digit());
+/// A problem's text without its figures and their units, which change while it lasts.
+pub(super) fn gist(problem: &str) -> String {
+    const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
+    let is_figure = |word: &&str| {
+        word.starts_with(|c: char| c.is_ascii_digit()) || UNITS.contains(&word.trim_end_matches(['.', ',']))
+    };
     problem.split(' ').filter(|word| !is_figure(word)).collect::<Vec<_>>().join(" ")
 }
 
@@ -87,6 +91,10 @@ impl Admin {
     /// A change of the roster is stored at once, because it cannot be undone and a restart of the gateway often follows.
     pub(super) async fn log_change(&self, endpoint: Endpoint, call: &Call, what: String) {
         let (events, items) = (&self.gateway.events, &self.gateway.items);
+        if is_export_poll(endpoint, call) {
+            // Equal observations are stored once a minute, so these do not bury all other events.
+            return events.seen(EventKind::Change, format!("{} {what}", call.holder.name()));
+        }
         events.changed(&call.holder.name(), what);
         if matches!(endpoint, Endpoint::ImportRoster | Endpoint::RemoveMachine) {
             // An event that is not stored now stays queued.

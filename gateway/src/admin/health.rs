@@ -6,6 +6,7 @@
 mod capacity;
 mod encryption;
 mod facts;
+mod feeds;
 mod gauges;
 mod links;
 #[cfg(test)]
@@ -17,6 +18,7 @@ mod problems;
 mod registrar;
 mod removal;
 mod routes;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -29,10 +31,13 @@ pub(super) use {
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::is_plain_name,
+    feeds::feed_problems,
     links::zone_links,
     next_steps::next_steps,
+    problems::Problem,
     registrar::{AddressScope, choose_registrar},
     removal::removal_risks,
     routes::bridged_routes,
+    survey::{all_feeds, bucket_feed, bucket_name, feed_record},
     warnings::layout_warnings,
 };

@@ -4,6 +4,7 @@
 //! one API that looks at nodes, through [`crate::layout`] and the membership; keys and buckets go through the domain.
 
 mod access;
+mod alerts;
 mod announce;
 mod aws_json;
 mod buckets;
@@ -13,6 +14,7 @@ mod cluster;
 mod delegation;
 mod encryption;
 mod events;
+mod feeds;
 pub mod health;
 mod history;
 mod keys;
@@ -26,6 +28,7 @@ mod overview;
 mod search;
 mod state;
 mod strict;
+mod targets;
 mod tokens;
 mod watch;
 
@@ -72,6 +75,7 @@ pub struct Admin {
     pub announcer: Arc<Announcer>,
 }
 
+pub use alerts::Alerts;
 pub use announce::Announcer;
 pub use state::Domains;
 
@@ -305,7 +309,7 @@ impl Admin {
         let call = Call { query, body, holder };
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
-        if let Some(what) = change.and_then(|what| self.with_outcome(what, &call, &response)) {
+        if let Some(what) = change.and_then(|what| self.with_outcome(endpoint, what, &call, &response)) {
             self.log_change(endpoint, &call, what).await;
         }
         if only_known {
@@ -315,6 +319,10 @@ impl Admin {
         Ok(response)
     }
 
+    #[expect(
+        clippy::too_many_lines,
+        reason = "one arm per endpoint, so that the compiler finds a missing one"
+    )]
     async fn run(&self, endpoint: Endpoint, call: &Call) -> Result<Response<ResponseBody>, AdminError> {
         match endpoint {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),
@@ -388,6 +396,17 @@ impl Admin {
             Endpoint::VerifyBucketOrigin => json(&self.verify_origin(call.json()?).await?),
             Endpoint::RemoveBucketOrigin => json(&self.remove_bucket_origin(call.json()?).await?),
             Endpoint::ExportObjects => json(&self.export(call.json()?).await?),
+            Endpoint::VerifyReplica => json(&self.verify_replica(call.json()?).await?),
+            Endpoint::ListTargets => json(&self.list_targets().await?),
+            Endpoint::GetTargetInfo => json(&self.target_info(call.need("name")?).await?),
+            Endpoint::CreateTarget => json(&self.create_target(call).await?),
+            Endpoint::UpdateTarget => json(&self.update_target(call).await?),
+            Endpoint::DeleteTarget => json(&self.delete_target(call).await?),
+            Endpoint::TestTarget => json(&self.test_target(call).await?),
+            Endpoint::ListBucketFeeds => json(&self.list_feeds().await?),
+            Endpoint::GetBucketFeed => json(&self.feed_info(call).await?),
+            Endpoint::UpdateBucketFeed => json(&self.update_feed(call).await?),
+            Endpoint::SkipFeedEvents => json(&self.skip_events(call.json()?).await?),
         }
     }
 

@@ -55,6 +55,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
             "nodes",
             "failedLinks",
             "encryption",
+            "feeds",
         ],
         E::GetClusterStatus | E::GetNodeInfo => &[
             "resyncSecsLeft",

@@ -13,7 +13,7 @@ pub struct BucketFeed {
     pub bucket: String,
     /// How long an undelivered event is kept.
     pub keep_secs: u64,
-    /// How many undelivered events are kept.
+    /// How many undelivered events are kept in each index shard of the bucket.
     pub max_events: u64,
     pub subscribers: Vec<FeedSubscriber>,
 }
@@ -60,9 +60,21 @@ pub struct ReplicationProgress {
     pub remote_bucket: String,
     /// Both listings are being compared: for the first copy, after lost events, or as a periodic check.
     pub comparing: bool,
+    /// Objects that the running comparison has covered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compared_objects: Option<u64>,
     /// When the last full comparison ended. Absent until the first copy is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_at: Option<String>,
+    /// Objects that could not be sent. They are retried.
+    pub failed_objects: u64,
+    /// The keys of some of them, each with the reason. Left out of GetClusterHealth.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<String>,
+    /// Noncurrent versions that could not be sent.
+    pub skipped_versions: u64,
+    /// Objects that exist only in the other store, and are not deleted because they were there before.
+    pub extra_objects: u64,
 }
 
 /// Request of UpdateBucketFeed, which takes `?id=`; omitted fields stay unchanged.
@@ -89,5 +101,6 @@ pub struct SkipFeedEvents {
 /// Response of SkipFeedEvents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SkippedEvents {
+    /// A lower bound if the backlog was too long to count.
     pub skipped: u64,
 }

@@ -6,7 +6,7 @@ use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges};
-use hayloft_proto::admin::{FailedLink, NodeState, StoredData};
+use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
 use hayloft_proto::sealing::Rejections;
@@ -36,6 +36,8 @@ pub struct Facts {
     /// The capabilities that wait for an upgrade.
     pub unavailable: Vec<UpgradeRequired>,
     pub encryption: EncryptionFacts,
+    /// `None` until the feeds have been surveyed.
+    pub feeds: Option<Arc<[BucketFeed]>>,
 }
 
 /// What a gateway knows about the cluster's keys. The default is a cluster without encryption.

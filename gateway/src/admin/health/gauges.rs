@@ -1,7 +1,9 @@
 //! The health model as Prometheus gauges.
 
+use hayloft_common::telemetry::feed::TargetLag;
 use hayloft_common::telemetry::metric::ClusterMetrics;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, NodeState};
+use std::collections::BTreeMap;
 
 fn gauge(value: impl TryInto<i64>) -> i64 {
     value.try_into().unwrap_or(i64::MAX)
@@ -39,4 +41,13 @@ pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     if let Some(stored) = health.stored {
         gauges.stored_bytes.with_label_values::<&str>(&[]).set(gauge(stored.bytes));
     }
+    let mut lags: BTreeMap<&str, TargetLag> = BTreeMap::new();
+    for subscriber in health.feeds.iter().flat_map(|feed| &feed.subscribers) {
+        let lag = lags.entry(&subscriber.target).or_default();
+        lag.backlog = lag.backlog.saturating_add(subscriber.backlog);
+        lag.oldest_secs = lag.oldest_secs.max(subscriber.oldest_secs.unwrap_or(0));
+        lag.failing += u64::from(subscriber.failing_secs.is_some());
+        lag.lost += u64::from(subscriber.lost_events);
+    }
+    gauges.feeds.set(lags);
 }

@@ -1,8 +1,9 @@
-//! Gathers the facts for the health model: the nodes' reports, and the size of the buckets.
+//! Gathers the facts for the health model: the nodes' reports, the size of the buckets, and the state of their feeds.
 
 use super::encryption::readmitted;
 use super::facts::{EncryptionFacts, Facts, NodeFacts};
 use super::model::assess;
+use super::survey::Survey;
 use crate::domain::{DomainError, Gateway};
 use crate::http::tls::Tls;
 use crate::reseal::Resealer;
@@ -31,7 +32,9 @@ const COUNTED_AT_ONCE: usize = 16;
 const COUNT_PAUSE_FACTOR: u32 = 50;
 /// Scrapes come often and never stop, so they reuse a count for this long.
 const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
-/// How long a request waits for a new count before it shows the previous one.
+/// The same for a survey of the feeds.
+const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
+/// How long a request waits for a new count or survey before it shows the previous one.
 const COUNT_WAIT: Duration = Duration::from_secs(1);
 
 /// See the module's head.
@@ -40,12 +43,14 @@ pub struct Monitor {
     gateway: Arc<Gateway>,
     tls: Option<Arc<Tls>>,
     resealer: Option<Arc<Resealer>>,
+    survey: Arc<Survey>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     polls: BTreeMap<NodeId, Poll>,
+    polled_at: Option<Duration>,
     verdict: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
@@ -70,7 +75,7 @@ impl Monitor {
         tls: Option<Arc<Tls>>,
         resealer: Option<Arc<Resealer>>,
     ) -> Arc<Self> {
-        Arc::new(Self { membership, gateway, tls, resealer, state: Mutex::default() })
+        Arc::new(Self { membership, gateway, tls, resealer, survey: Arc::default(), state: Mutex::default() })
     }
 
     /// The health by the latest reports. It waits for no node.
@@ -90,13 +95,15 @@ impl Monitor {
     pub async fn current_health(self: &Arc<Self>) -> ClusterHealth {
         // A count that is late or not due leaves the previous one in place.
         let counted = tokio::time::timeout(COUNT_WAIT, self.start_count());
-        let _ = futures::future::join(self.poll_nodes(), counted).await;
+        let surveyed = tokio::time::timeout(COUNT_WAIT, self.start_survey(Duration::ZERO));
+        let _ = futures::future::join3(self.poll_nodes(), counted, surveyed).await;
         assess(&self.facts())
     }
 
     /// Asks every node for its report.
     pub async fn poll_nodes(&self) {
         let asked_at = self.now();
+        self.state.lock().polled_at = Some(asked_at);
         let poll = |id: NodeId| async move {
             let report = self.ask(id).await.ok();
             let mut state = self.state.lock();
@@ -111,11 +118,24 @@ impl Monitor {
         futures::future::join_all(self.node_ids().into_iter().map(poll)).await;
     }
 
+    /// Asks every node for its report, unless that was done within `max_age`.
+    pub async fn poll_nodes_if_older(&self, max_age: Duration) {
+        let polled_at = self.state.lock().polled_at;
+        if polled_at.is_none_or(|at| self.now().saturating_sub(at) >= max_age) {
+            self.poll_nodes().await;
+        }
+    }
+
+    /// The cluster's time.
+    pub fn now_ms(&self) -> u64 {
+        self.membership.cluster().env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms())
+    }
+
     /// What is known now.
     pub fn facts(&self) -> Facts {
         let (cluster, clocks) = (self.membership.cluster(), self.membership.clocks());
         let (ids, peers) = (self.node_ids(), self.membership.peers());
-        let now_ms = cluster.env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms());
+        let now_ms = self.now_ms();
         let expires = self.tls.as_ref().and_then(|tls| tls.ends_secs());
         let unavailable =
             Capability::ALL.iter().filter_map(|capability| cluster.require(*capability).err()).collect();
@@ -162,6 +182,7 @@ impl Monitor {
             stored: state.stored,
             unavailable,
             encryption,
+            feeds: self.survey.feeds(),
         }
     }
 
@@ -193,8 +214,22 @@ impl Monitor {
         }
     }
 
-    /// Keeps the count fresh enough for the next scrape.
+    /// Surveys the feeds in the background, unless that was done within `max_age`.
+    pub fn survey_feeds(&self, max_age: Duration) {
+        self.start_survey(max_age);
+    }
+
+    fn start_survey(&self, max_age: Duration) -> oneshot::Receiver<()> {
+        let cluster = self.membership.cluster();
+        if cluster.layout().is_empty() {
+            return oneshot::channel().1;
+        }
+        self.survey.start(cluster.env(), &self.gateway, self.now_ms(), max_age)
+    }
+
+    /// Keeps the count and the survey fresh enough for the next scrape.
     pub fn count_for_metrics(self: &Arc<Self>) {
+        self.survey_feeds(SCRAPED_SURVEY_LIFETIME);
         let counted_at = self.state.lock().counted_at;
         if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= SCRAPED_COUNT_LIFETIME) {
             self.start_count();

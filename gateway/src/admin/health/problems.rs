@@ -33,9 +33,9 @@ const CLOCKS: &str = "networking.md#clocks";
 const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
 const ACME: &str = "tls.md#troubleshoot-acme";
 
-pub(super) struct Problem {
-    pub(super) what: String,
-    pub(super) advice: String,
+pub(crate) struct Problem {
+    pub(crate) what: String,
+    pub(crate) advice: String,
     /// The section of the manual that covers it.
     pub(super) manual: &'static str,
 }

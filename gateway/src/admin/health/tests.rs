@@ -81,6 +81,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         stored: None,
         unavailable: Vec::new(),
         encryption: EncryptionFacts::default(),
+        feeds: None,
     }
 }
 

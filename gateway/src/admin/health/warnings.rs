@@ -1,7 +1,8 @@
-//! Risks that may be intended, and trouble with nodes that hold no data. Neither makes the cluster degraded.
+//! Risks that may be intended, and trouble with targets or with nodes that hold no data. None makes the cluster degraded.
 
 use super::capacity::size_of_disks;
 use super::facts::Facts;
+use super::feeds::feed_problems;
 use super::problems::connection;
 use super::routes::{list_ends, sole_bridges};
 use hayloft_common::capability::{OldMember, list_members};
@@ -39,6 +40,8 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             list_ends(facts, pairs)
         )
     }));
+    let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
+    all.extend(feeds.iter().map(|problem| format!("{} {}", problem.what, problem.advice)));
     all.extend(upgrade_warning(facts));
     all.extend(facts.is_converting.then(|| conversion_warning(facts)));
     all

@@ -69,6 +69,19 @@ fn needs_secret(roster: &Roster, id: NodeId) -> bool {
     roster.member(id).is_none() && !roster.is_removed(id)
 }
 
+/// `outside` names the members that are not in the roster.
+fn refuse_if_secret_is_needed(outside: &[String]) -> Result<(), AdminError> {
+    if outside.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "rpc_secret cannot be retired, because the secret is still needed by {}: run `hayloft init --existing` on each of their \
+         machines, and restart the daemons there",
+        outside.join(", ")
+    );
+    Err(conflict("SecretInUse", text))
+}
+
 impl Admin {
     fn trust(&self) -> &Arc<Trust> {
         self.membership.cluster().pool().trust()
@@ -209,14 +222,7 @@ impl Admin {
             .map(|id| format!("node {}", self.name_of(id)));
         let outside: Vec<String> =
             nodes.chain(is_outside(&self.announcer.id()).then(|| "this gateway".to_owned())).collect();
-        if outside.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "rpc_secret cannot be retired, because it is still needed by {}: first run `hayloft init --existing` on each of their machines",
-            outside.join(", ")
-        );
-        Err(conflict("SecretInUse", text))
+        refuse_if_secret_is_needed(&outside)
     }
 
     /// Fails unless the nodes confirm that every running gateway is in the roster.
@@ -234,14 +240,7 @@ impl Admin {
             .filter(|gateway| needs_secret(roster, gateway.id))
             .map(|gateway| format!("the gateway on {} ({})", gateway.hostname, gateway.id.short()))
             .collect();
-        if outside.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "the secret is still needed by {}: run `hayloft init --existing` there, and restart that gateway",
-            outside.join(", ")
-        );
-        Err(conflict("SecretInUse", text))
+        refuse_if_secret_is_needed(&outside)
     }
 
     /// Whether this gateway's roster has every entry of an encoded one.

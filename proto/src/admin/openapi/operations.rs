@@ -347,19 +347,21 @@ impl Operation {
                 Self::new::<api::ExportedObjects>("Migration", "Copy a bucket's objects to another store")
                     .body::<api::ExportObjects>()
             }
+            E::VerifyReplica => Self::new::<api::ReplicaComparison>("Targets and feeds", "Compare a bucket with its replica")
+                .body::<api::VerifyReplica>(),
             E::ListTargets => Self::new::<Vec<api::TargetInfo>>("Targets and feeds", "List the targets"),
             E::GetTargetInfo => {
                 Self::new::<api::TargetInfo>("Targets and feeds", "Get a target").query(&[TARGET])
             }
             E::CreateTarget => Self::new::<api::TargetInfo>(
                 "Targets and feeds",
-                "Add a webhook or an S3 store; letting buckets use it needs the scope `ExportObjects`",
+                "Add a webhook or an S3 store; use by buckets needs the scope `ExportObjects`, and alerts `GetClusterHealth`",
             )
             .query(&[TARGET])
             .body::<api::TargetSettings>(),
             E::UpdateTarget => Self::new::<api::TargetInfo>(
                 "Targets and feeds",
-                "Change a target; if buckets may use it, this needs the scope `ExportObjects`",
+                "Change a target; needs the further scopes that creating the result would need",
             )
             .query(&[TARGET, FORCE])
             .body::<api::TargetSettings>(),

@@ -1,0 +1,63 @@
+//! Metrics of the subscribers of change feeds: `hayloft_feed_…`.
+//!
+//! They are labelled by target, which only an operator can add, and not by bucket, which clients can create.
+
+use super::metric::{MetricError, Metrics, as_gauge};
+use prometheus::IntGaugeVec;
+
+/// The subscribers of one target, over all buckets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TargetLag {
+    pub backlog: u64,
+    pub oldest_secs: u64,
+    pub failing: u64,
+    pub lost: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct FeedMetrics {
+    backlog: IntGaugeVec,
+    oldest: IntGaugeVec,
+    failing: IntGaugeVec,
+    lost: IntGaugeVec,
+}
+
+impl FeedMetrics {
+    /// Registers the family.
+    pub fn new(m: &Metrics) -> Result<Self, MetricError> {
+        let gauges = |name: &str, help: &str| m.int_gauges(name, help, &["target"]);
+        Ok(Self {
+            backlog: gauges(
+                "hayloft_feed_backlog_events",
+                "Events that wait for delivery to the target; a lower bound if there are many",
+            )?,
+            oldest: gauges(
+                "hayloft_feed_oldest_event_seconds",
+                "Age of the oldest event that waits for the target",
+            )?,
+            failing: gauges(
+                "hayloft_feed_failing_buckets",
+                "Buckets whose deliveries to the target are failing",
+            )?,
+            lost: gauges(
+                "hayloft_feed_lost_buckets",
+                "Buckets that dropped events before the target received them",
+            )?,
+        })
+    }
+
+    /// Replaces all series, so that those of a removed target disappear.
+    pub fn set<'a>(&self, targets: impl IntoIterator<Item = (&'a str, TargetLag)>) {
+        let families = [&self.backlog, &self.oldest, &self.failing, &self.lost];
+        for family in families {
+            family.reset();
+        }
+        for (target, lag) in targets {
+            for (family, value) in
+                families.into_iter().zip([lag.backlog, lag.oldest_secs, lag.failing, lag.lost])
+            {
+                family.with_label_values(&[target]).set(as_gauge(value));
+            }
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! `hayloft bucket notify`, `replicate` and `feed`, and the lag of subscribers as text.
+
+use super::find::{find_bucket, find_exact_bucket};
+use super::key::lifetime;
+use super::report::{Report, fields};
+use super::setting;
+use super::table::{Table, shown};
+use crate::client::{Client, read};
+use anyhow::Context as _;
+use clap::Args;
+use hayloft_common::config::size::human_duration;
+use hayloft_common::schema::setting::{EventSet, Notification, Replicated, Replication, Setting};
+use hayloft_proto::admin::{
+    BucketFeed, BucketInfo, Endpoint, FeedSubscriber, ReplicationProgress, SubscriberKind, UpdateBucketFeed,
+};
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+/// Subscribers that `hayloft status` lists.
+const MAX_STATUS_ROWS: usize = 20;
+
+#[derive(Args, Debug)]
+pub struct NotifyOptions {
+    /// Name or id of the bucket
+    bucket: String,
+    /// Name of a webhook target. Its earlier rules for this bucket are replaced
+    #[arg(long, value_name = "TARGET", required_unless_present = "off")]
+    to: Option<String>,
+    /// Events to send: put, delete, expire, tag, acl, or S3's names such as s3:ObjectCreated:Copy
+    #[arg(long = "event", value_name = "EVENTS", value_delimiter = ',', value_parser = event_name, default_value = "put,delete")]
+    events: Vec<String>,
+    /// Only for keys with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Only for keys with this suffix
+    #[arg(long)]
+    suffix: Option<String>,
+    /// Keep the target's earlier rules
+    #[arg(long)]
+    add: bool,
+    /// Stop all notifications, or with --to those to one target. Events that are still waiting are dropped
+    #[arg(long, conflicts_with_all = ["events", "prefix", "suffix", "add"])]
+    off: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct ReplicateOptions {
+    /// Name or id of the bucket
+    bucket: String,
+    /// An S3 target, and an existing bucket in that store
+    #[arg(long, value_name = "TARGET/REMOTE_BUCKET", value_parser = destination, required_unless_present = "off")]
+    to: Option<(String, String)>,
+    /// Only keys with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Also delete there what is deleted here
+    #[arg(long)]
+    deletes: bool,
+    /// Stop the replication. The objects in the other store are kept
+    #[arg(long, conflicts_with_all = ["to", "prefix", "deletes"])]
+    off: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct FeedOptions {
+    /// Name or id of the bucket; without it, all buckets that have subscribers are listed
+    bucket: Option<String>,
+    /// Keep undelivered events for this time, such as 7d
+    #[arg(long, value_name = "TIME", value_parser = lifetime, requires = "bucket")]
+    keep: Option<Duration>,
+    /// Keep at most this many undelivered events
+    #[arg(long, value_name = "NUMBER", requires = "bucket")]
+    max_events: Option<u64>,
+}
+
+/// S3's name for a word of the command line, or for itself.
+fn event_name(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    match EventSet::WORDS.iter().find(|(word, _)| *word == text) {
+        Some((_, name)) => Ok((*name).to_owned()),
+        None if text.starts_with("s3:") => {
+            EventSet::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+        }
+        None => Err(format!(
+            "use {}, or a name such as s3:ObjectCreated:Copy",
+            EventSet::WORDS.map(|(word, _)| word).join(", ")
+        )),
+    }
+}
+
+fn destination(text: &str) -> Result<(String, String), String> {
+    match text.trim_end_matches('/').split('/').collect::<Vec<_>>()[..] {
+        [target, bucket] if !target.is_empty() => Ok((target.to_owned(), bucket.to_owned())),
+        _ => Err("write TARGET/REMOTE_BUCKET, such as offsite/photos-copy; `hayloft target list` shows the targets".into()),
+    }
+}
+
+fn stored<S: Setting>(bucket: &BucketInfo) -> anyhow::Result<Option<S>> {
+    let setting = bucket.settings.get(S::NAME).cloned().map(serde_json::from_value).transpose();
+    setting.with_context(|| format!("cannot parse the bucket's {} setting", S::NAME))
+}
+
+fn filter_text(prefix: &str, suffix: &str) -> String {
+    if prefix.is_empty() && suffix.is_empty() { String::new() } else { format!(" for {prefix}*{suffix}") }
+}
+
+fn notifications(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
+    let rules = stored::<Notification>(bucket)?.unwrap_or_default().rules()?;
+    Ok(rules
+        .iter()
+        .map(|rule| format!("to {}{}", rule.target, filter_text(&rule.filter.prefix, &rule.filter.suffix)))
+        .collect())
+}
+
+fn replication(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
+    let Some(setting) = stored::<Replication>(bucket)? else { return Ok(Vec::new()) };
+    let to = format!("to {}/{}", setting.target(), setting.destination());
+    let rule = |(prefix, effect)| {
+        let deletions = if effect == Replicated::WritesAndDeletions { "with" } else { "without" };
+        format!("{to}{}, {deletions} deletions", filter_text(prefix, ""))
+    };
+    Ok(setting.effects().into_iter().map(rule).collect())
+}
+
+/// The fields of `hayloft bucket info`.
+pub(super) fn summary(bucket: &BucketInfo) -> [(&'static str, String); 2] {
+    let line = |rules: anyhow::Result<Vec<String>>| match rules {
+        Ok(rules) if rules.is_empty() => "off".to_owned(),
+        Ok(rules) => rules.join("; "),
+        Err(error) => format!("unknown ({error})"),
+    };
+    [("Notifications", line(notifications(bucket))), ("Replication", line(replication(bucket)))]
+}
+
+pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::Result<Report> {
+    let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
+    let mut setting = Notification::default();
+    if let Some(target) = &options.to {
+        setting = stored(&bucket)?.unwrap_or_default();
+        let is_notified = setting.rules()?.iter().any(|rule| rule.target == *target);
+        anyhow::ensure!(
+            is_notified || !options.off,
+            "the bucket sends no notifications to the target `{}`",
+            shown(target)
+        );
+        if !options.add {
+            setting.remove(target);
+        }
+        if !options.off {
+            let [prefix, suffix] =
+                [&options.prefix, &options.suffix].map(|text| text.as_deref().unwrap_or_default());
+            setting.add(target, options.events.clone(), prefix, suffix);
+        }
+    }
+    let value = if setting.is_empty() { Value::Null } else { json!(setting) };
+    let (json, after) = setting::put(client, &bucket, Notification::NAME, value).await?;
+    let [notifications, _] = summary(&after);
+    Ok(Report::new(json, fields(&[notifications])))
+}
+
+pub(super) async fn replicate(client: &Client, options: &ReplicateOptions) -> anyhow::Result<Report> {
+    let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
+    let prefix = options.prefix.as_deref().unwrap_or_default();
+    let setting =
+        options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
+    let (json, after) = setting::put(client, &bucket, Replication::NAME, json!(setting)).await?;
+    let [_, replication] = summary(&after);
+    let mut text = fields(&[replication]);
+    if !options.off {
+        let _ = writeln!(
+            text,
+            "Existing objects are copied too. Follow the progress with `hayloft bucket feed {}`.",
+            options.bucket
+        );
+    }
+    Ok(Report::new(json, text))
+}
+
+pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Result<Report> {
+    let Some(name) = &options.bucket else {
+        let json = client.get(Endpoint::ListBucketFeeds, &[]).await?;
+        let text = lag_table(&read::<Vec<BucketFeed>>(Endpoint::ListBucketFeeds, &json)?, usize::MAX);
+        return Ok(Report::new(
+            json,
+            if text.is_empty() { "No bucket has notifications or replication.\n".into() } else { text },
+        ));
+    };
+    let change = UpdateBucketFeed {
+        keep_secs: options.keep.map(|keep| keep.as_secs()),
+        max_events: options.max_events,
+    };
+    let json = if change == UpdateBucketFeed::default() {
+        let id = find_bucket(client, name).await?.1.id.to_string();
+        client.get(Endpoint::GetBucketFeed, &[("id", &id)]).await?
+    } else {
+        let id = find_exact_bucket(client, name).await?.1.id.to_string();
+        client.post(Endpoint::UpdateBucketFeed, &[("id", &id)], &change).await?
+    };
+    let feed = read(Endpoint::GetBucketFeed, &json)?;
+    Ok(Report::new(json, show(&feed)))
+}
+
+fn duration(secs: u64) -> String {
+    human_duration(Duration::from_secs(secs))
+}
+
+fn state(subscriber: &FeedSubscriber) -> String {
+    let mut parts = Vec::new();
+    parts.extend(subscriber.failing_secs.map(|secs| format!("FAILING for {}", duration(secs))));
+    parts.extend(subscriber.lost_events.then(|| "EVENTS LOST".to_owned()));
+    if let Some(replication) = &subscriber.replication {
+        let failed = replication.failed_objects;
+        parts.extend((failed > 0).then(|| format!("objects NOT SENT: {failed}")));
+        match (&replication.compared_at, replication.comparing) {
+            (None, _) => parts.push("first copy not complete".into()),
+            (Some(_), true) => parts.push("comparing".into()),
+            (Some(_), false) => {}
+        }
+    }
+    match subscriber.backlog {
+        _ if !parts.is_empty() => parts.join(", "),
+        0 => "up to date".into(),
+        _ => "delivering".into(),
+    }
+}
+
+/// At most `max_rows` subscribers, those that fail or lag most first. Empty if there are none.
+fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
+    let mut rows: Vec<_> =
+        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one))).collect();
+    rows.sort_by_key(|(_, one)| {
+        std::cmp::Reverse((one.lost_events, one.failing_secs.is_some(), one.oldest_secs))
+    });
+    let mut table = Table::new(&["Bucket", "Sends", "To", ">Backlog", ">Oldest", "State"]);
+    for (feed, one) in rows.iter().take(max_rows) {
+        let remote = one.replication.as_ref().map(|replication| format!("/{}", replication.remote_bucket));
+        table.row([
+            feed.bucket.clone(),
+            if one.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
+            format!("{}{}", one.target, remote.unwrap_or_default()),
+            format!("{}{}", one.backlog, if one.backlog_capped { "+" } else { "" }),
+            one.oldest_secs.map(duration).unwrap_or_default(),
+            state(one),
+        ]);
+    }
+    match rows.len() {
+        0 => String::new(),
+        count if count > max_rows => {
+            format!("{table}and {} more: see `hayloft bucket feed`\n", count - max_rows)
+        }
+        _ => table.to_string(),
+    }
+}
+
+/// The section of `hayloft status`; empty without subscribers.
+pub(super) fn status_section(feeds: &[BucketFeed]) -> String {
+    let table = lag_table(feeds, MAX_STATUS_ROWS);
+    if table.is_empty() { table } else { format!("\n{table}") }
+}
+
+fn show(feed: &BucketFeed) -> String {
+    let mut text = lag_table(std::slice::from_ref(feed), usize::MAX);
+    if text.is_empty() {
+        text += "No notifications and no replication. Start them with `hayloft bucket notify` or `hayloft bucket replicate`.\n";
+    }
+    let mut pairs = vec![(
+        "Undelivered events",
+        format!("kept for {}, at most {}", duration(feed.keep_secs), feed.max_events),
+    )];
+    for subscriber in &feed.subscribers {
+        pairs.extend(
+            subscriber
+                .last_error
+                .as_ref()
+                .map(|error| ("Last error", format!("{}: {error}", subscriber.target))),
+        );
+        pairs.extend(subscriber.replication.iter().flat_map(replication_fields));
+    }
+    format!("{text}\n{}", fields(&pairs))
+}
+
+fn replication_fields(replication: &ReplicationProgress) -> Vec<(&'static str, String)> {
+    let mut pairs =
+        vec![("Last full comparison", replication.compared_at.clone().unwrap_or_else(|| "none yet".into()))];
+    pairs.extend(replication.compared_objects.map(|count| ("Objects compared so far", count.to_string())));
+    let skipped = replication.skipped_versions;
+    pairs.extend((skipped > 0).then(|| ("Old versions not sent", skipped.to_string())));
+    let extra = replication.extra_objects;
+    pairs.extend(
+        (extra > 0).then(|| {
+            ("Only in the replica", format!("{extra} (not deleted, because they were there before)"))
+        }),
+    );
+    pairs.extend(replication.failures.iter().map(|failure| ("Not sent", failure.clone())));
+    pairs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn photos() -> BucketFeed {
+        serde_json::from_value(json!({
+            "bucketId": "cd".repeat(16), "bucket": "photos", "keepSecs": 604_800, "maxEvents": 1000, "subscribers": [
+                {"kind": "replication", "target": "offsite", "backlog": 0, "backlogCapped": false, "lostEvents": false,
+                 "replication": {"remoteBucket": "copy", "comparing": false, "failedObjects": 0, "skippedVersions": 0, "extraObjects": 0}},
+                {"kind": "notification", "target": "thumbs", "backlog": 500, "backlogCapped": true, "lostEvents": false,
+                 "oldestSecs": 10_800, "failingSecs": 600, "lastError": "502\u{1b}"},
+            ],
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn a_feed_shows_the_failing_subscriber_first_and_escapes_its_error() {
+        let text = show(&photos());
+        let lines: Vec<&str> = text.lines().collect();
+        assert!(
+            lines[1].contains("thumbs") && lines[1].ends_with("500+     3 h  FAILING for 10 min"),
+            "{text}"
+        );
+        assert!(lines[2].contains("offsite/copy") && lines[2].ends_with("first copy not complete"), "{text}");
+        assert!(
+            text.contains("kept for 7 days, at most 1000") && text.contains("thumbs: 502\\u{1b}\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn the_status_lists_a_bounded_number_of_subscribers() {
+        assert_eq!(status_section(&[]), "");
+        assert!(status_section(&vec![photos(); 15]).ends_with("and 10 more: see `hayloft bucket feed`\n"));
+    }
+
+    #[test]
+    fn events_and_destinations_are_checked_before_any_request() {
+        assert_eq!(event_name(" put").unwrap(), "s3:ObjectCreated:*");
+        assert!(event_name("s3:ObjectCreated:Copy").is_ok());
+        assert!(event_name("get").unwrap_err().starts_with("use put, delete"));
+        assert!(event_name("s3:ObjectAccessed:*").is_err());
+        assert_eq!(destination("offsite/copy/").unwrap(), ("offsite".into(), "copy".into()));
+        for wrong in ["offsite", "offsite/", "/copy", "offsite/copy/prefix", "https://a.example/copy"] {
+            assert!(destination(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,435 @@
+//! `hayloft target`: the webhooks and S3 stores to which gateways send notifications, alerts and replicas.
+
+use super::document;
+use super::find::{confirm, find_exact_bucket};
+use super::origin::certificates;
+use super::report::{Report, fields};
+use super::table::{Table, shown};
+use crate::client::{Client, read};
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use clap::{ArgGroup, Args, Subcommand};
+use hayloft_common::config::{SecretError, read_secret_file};
+use hayloft_common::id::BucketId;
+use hayloft_proto::admin::{
+    Endpoint, SkipFeedEvents, SkippedEvents, TargetBucket, TargetInfo, TargetKind, TargetSettings,
+    TargetTest, TestTarget, WebhookFormat,
+};
+use serde_json::{Value, json};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// The same variable as for `hayloft bucket export`.
+const SECRET_VARIABLE: &str = "HAYLOFT_OTHER_SECRET";
+
+#[derive(Subcommand, Debug)]
+pub enum TargetCommand {
+    /// List the targets
+    List,
+    /// Show a target, without its secrets
+    #[command(alias = "info")]
+    Show {
+        /// Name of the target
+        name: String,
+    },
+    /// Add a webhook or an S3 store
+    #[command(group = ArgGroup::new("address").args(["webhook", "webhook_file", "url"]).required(true))]
+    Add {
+        /// A name of letters, digits, dots, hyphens and underscores
+        name: String,
+        #[command(flatten)]
+        options: Box<Options>,
+    },
+    /// Change a target; what is not given stays unchanged
+    Update {
+        /// Name of the target
+        name: String,
+        #[command(flatten)]
+        options: Box<Options>,
+        #[command(flatten)]
+        removals: Removals,
+        /// Change it even if that stops deliveries from a bucket that uses it
+        #[arg(long)]
+        force: bool,
+    },
+    /// Remove a target that no bucket uses
+    #[command(alias = "delete")]
+    Remove {
+        /// Name of the target
+        name: String,
+        /// Remove it even if buckets use it. Their events then wait until the limits of their feeds are reached
+        #[arg(long)]
+        force: bool,
+        /// Confirm the removal
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Send a test message to a webhook, or list a bucket of an S3 store; exits with 1 if that fails
+    Test {
+        /// Name of the target
+        name: String,
+        /// The bucket in the S3 store; by default, those that are replicated to
+        #[arg(long, value_name = "NAME")]
+        remote_bucket: Option<String>,
+    },
+    /// Drop the oldest notification that a webhook does not accept
+    Skip {
+        /// Name of the target
+        name: String,
+        /// Name or id of the bucket
+        #[arg(long)]
+        bucket: String,
+        /// Drop all notifications of the bucket that wait for this target
+        #[arg(long)]
+        all: bool,
+        /// Confirm that they will never be delivered
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// URL of a webhook
+    #[arg(long, value_name = "URL", conflicts_with_all = ["webhook_file", "url"])]
+    webhook: Option<String>,
+    /// File that holds the URL of a webhook, if the URL is a secret; must not be readable by others
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    webhook_file: Option<PathBuf>,
+    /// File that holds the webhook's bearer token; must not be readable by others
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// What the webhook receives: S3's JSON (the default), plain text as for ntfy, or a chat message. Mattermost takes slack
+    #[arg(long, value_parser = PossibleValuesParser::new(["s3", "text", "slack", "discord"])
+        .try_map(|name| serde_json::from_value::<WebhookFormat>(Value::String(name))))]
+    format: Option<WebhookFormat>,
+    /// Send health alerts to the webhook
+    #[arg(long)]
+    alerts: bool,
+    /// Address of an S3 store, such as https://minio.example.org:9000
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Region of the S3 store; us-east-1 for a new target
+    #[arg(long)]
+    region: Option<String>,
+    /// Access key id in the S3 store
+    #[arg(long, value_name = "ID")]
+    key: Option<String>,
+    /// File that holds the key's secret; must not be readable by others. Without it, HAYLOFT_OTHER_SECRET is read
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// Address buckets of the S3 store as BUCKET.HOST instead of HOST/BUCKET
+    #[arg(long)]
+    virtual_host: bool,
+    /// PEM file with the target's private CA or self-signed certificate
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Allow this bucket to use the target; can be repeated
+    #[arg(long = "bucket", value_name = "BUCKET")]
+    buckets: Vec<String>,
+    /// Allow every bucket to use the target
+    #[arg(long)]
+    all_buckets: bool,
+}
+
+#[derive(Args, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "flags of the command line")]
+pub struct Removals {
+    /// No longer allow this bucket to use the target; can be repeated
+    #[arg(long = "remove-bucket", value_name = "BUCKET")]
+    removed_buckets: Vec<String>,
+    /// Allow only the listed buckets
+    #[arg(long, conflicts_with = "all_buckets")]
+    no_all_buckets: bool,
+    /// Stop sending health alerts
+    #[arg(long, conflicts_with = "alerts")]
+    no_alerts: bool,
+    /// Call the webhook without a token
+    #[arg(long, conflicts_with = "token_file")]
+    no_token: bool,
+    /// Trust the system's CAs again
+    #[arg(long, conflicts_with = "ca_file")]
+    no_ca_file: bool,
+    /// Address buckets as HOST/BUCKET
+    #[arg(long, conflicts_with = "virtual_host")]
+    no_virtual_host: bool,
+}
+
+/// A secret without its BOM and line end. Windows PowerShell saves UTF-16.
+fn read_secret(path: &Path) -> anyhow::Result<String> {
+    let text = match read_secret_file(path, false) {
+        Err(SecretError::Read { source, .. }) if source.kind() == ErrorKind::InvalidData => {
+            document::read(&format!("@{}", path.display()))?.trim().to_owned()
+        }
+        result => result?,
+    };
+    anyhow::ensure!(
+        !text.contains(char::is_control),
+        "{} must hold the secret alone, on one line",
+        path.display()
+    );
+    Ok(text)
+}
+
+impl Options {
+    /// All settings but the list of buckets.
+    fn settings(&self) -> anyhow::Result<TargetSettings> {
+        let secret = |file: &Option<PathBuf>| file.as_deref().map(read_secret).transpose();
+        let needs_secret = self.url.is_some() || self.key.is_some();
+        let variable = std::env::var(SECRET_VARIABLE).ok().map(|text| text.trim().to_owned());
+        let secret_access_key =
+            secret(&self.secret_file)?.or(variable.filter(|text| needs_secret && !text.is_empty()));
+        anyhow::ensure!(
+            !needs_secret || secret_access_key.is_some(),
+            "give the secret of the key: --secret-file, or the variable {SECRET_VARIABLE}"
+        );
+        Ok(TargetSettings {
+            webhook: secret(&self.webhook_file)?.or_else(|| self.webhook.clone()),
+            token: secret(&self.token_file)?,
+            format: self.format,
+            alerts: self.alerts.then_some(true),
+            endpoint: self.url.clone(),
+            region: self.region.clone(),
+            access_key_id: self.key.clone(),
+            secret_access_key,
+            virtual_host: self.virtual_host.then_some(true),
+            ca_certificates: self.ca_file.as_deref().map(certificates).transpose()?,
+            buckets: None,
+            all_buckets: self.all_buckets.then_some(true),
+        })
+    }
+}
+
+impl Removals {
+    fn apply(&self, settings: TargetSettings) -> TargetSettings {
+        TargetSettings {
+            all_buckets: settings.all_buckets.or(self.no_all_buckets.then_some(false)),
+            alerts: settings.alerts.or(self.no_alerts.then_some(false)),
+            virtual_host: settings.virtual_host.or(self.no_virtual_host.then_some(false)),
+            token: settings.token.or(self.no_token.then(String::new)),
+            ca_certificates: settings.ca_certificates.or(self.no_ca_file.then(String::new)),
+            ..settings
+        }
+    }
+}
+
+pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Result<Report> {
+    match command {
+        TargetCommand::List => {
+            let json = client.get(Endpoint::ListTargets, &[]).await?;
+            let targets: Vec<TargetInfo> = read(Endpoint::ListTargets, &json)?;
+            Ok(Report::new(json, show_list(&targets)))
+        }
+        TargetCommand::Show { name } => {
+            let (json, target) = get(client, name).await?;
+            Ok(Report::new(json, show(&target)))
+        }
+        TargetCommand::Add { name, options } => {
+            anyhow::ensure!(options.url.is_none() || options.key.is_some(), "an S3 store needs --key");
+            let settings = options.settings()?;
+            let settings =
+                TargetSettings { buckets: Some(bucket_ids(client, &options.buckets).await?), ..settings };
+            let json = client.post(Endpoint::CreateTarget, &[("name", name)], &settings).await?;
+            let target = read(Endpoint::CreateTarget, &json)?;
+            Ok(Report::new(
+                json,
+                format!("Target {name} added.\n\n{}\n{}\n", show(&target), next_step(&target)),
+            ))
+        }
+        TargetCommand::Update { name, options, removals, force } => {
+            update(client, name, options, removals, *force).await
+        }
+        TargetCommand::Remove { name, force, yes } => {
+            confirm(*yes, &format!("remove the target {}", shown(name)))?;
+            let query = [("name", name.as_str()), ("force", if *force { "true" } else { "false" })];
+            let json = client.post(Endpoint::DeleteTarget, &query, &json!({})).await?;
+            Ok(Report::new(json, format!("Target {name} removed.\n")))
+        }
+        TargetCommand::Test { name, remote_bucket } => {
+            let body = TestTarget { remote_bucket: remote_bucket.clone() };
+            let json = client.without_timeout().post(Endpoint::TestTarget, &[("name", name)], &body).await?;
+            let TargetTest { success, message } = read(Endpoint::TestTarget, &json)?;
+            let message = shown(&message).into_owned();
+            Ok(if success {
+                Report::new(json, message + "\n")
+            } else {
+                Report { json, text: String::new(), refusal: Some(message) }
+            })
+        }
+        TargetCommand::Skip { name, bucket, all, yes } => {
+            let (_, info) = find_exact_bucket(client, bucket).await?;
+            let which = if *all { "all waiting notifications" } else { "the oldest failing notification" };
+            confirm(*yes, &format!("drop {which} of bucket {bucket} for the target {}", shown(name)))?;
+            let body = SkipFeedEvents { bucket_id: info.id, target: name.clone(), all: *all };
+            let json = client.without_timeout().post(Endpoint::SkipFeedEvents, &[], &body).await?;
+            let text = match read::<SkippedEvents>(Endpoint::SkipFeedEvents, &json)?.skipped {
+                0 => "There was nothing to skip.\n".to_owned(),
+                count => format!("Events skipped: {count}.\n"),
+            };
+            Ok(Report::new(json, text))
+        }
+    }
+}
+
+async fn get(client: &Client, name: &str) -> anyhow::Result<(Value, TargetInfo)> {
+    let json = client.get(Endpoint::GetTargetInfo, &[("name", name)]).await?;
+    let target = read(Endpoint::GetTargetInfo, &json)?;
+    Ok((json, target))
+}
+
+async fn bucket_ids(client: &Client, names: &[String]) -> anyhow::Result<Vec<BucketId>> {
+    let mut ids = Vec::new();
+    for name in names {
+        ids.push(find_exact_bucket(client, name).await?.1.id);
+    }
+    Ok(ids)
+}
+
+async fn update(
+    client: &Client,
+    name: &str,
+    options: &Options,
+    removals: &Removals,
+    force: bool,
+) -> anyhow::Result<Report> {
+    let mut settings = removals.apply(options.settings()?);
+    if !options.buckets.is_empty() || !removals.removed_buckets.is_empty() {
+        let (_, old) = get(client, name).await?;
+        let removed = bucket_ids(client, &removals.removed_buckets).await?;
+        anyhow::ensure!(
+            removed.is_empty() || !settings.all_buckets.unwrap_or(old.all_buckets),
+            "every bucket may use this target, so removing one has no effect: add --no-all-buckets, and list the others with --bucket"
+        );
+        let kept = old.buckets.iter().map(|bucket| bucket.id).filter(|id| !removed.contains(id));
+        settings.buckets = Some(kept.chain(bucket_ids(client, &options.buckets).await?).collect());
+    }
+    anyhow::ensure!(
+        settings != TargetSettings::default(),
+        "nothing to change: see `hayloft target update --help`"
+    );
+    let query = [("name", name), ("force", if force { "true" } else { "false" })];
+    let json = client.post(Endpoint::UpdateTarget, &query, &settings).await?;
+    let target = read(Endpoint::UpdateTarget, &json)?;
+    Ok(Report::new(json, show(&target)))
+}
+
+fn next_step(target: &TargetInfo) -> String {
+    let name = &target.name;
+    let bucket = shown(target.buckets.first().map_or("BUCKET", |bucket| &bucket.name));
+    let has_buckets = target.all_buckets || !target.buckets.is_empty();
+    match target.kind {
+        _ if !has_buckets && target.alerts => {
+            format!("Send a test message with `hayloft target test {name}`.")
+        }
+        _ if !has_buckets => format!(
+            "No bucket may use it yet: allow one with `hayloft target update {name} --bucket BUCKET`."
+        ),
+        TargetKind::Webhook => {
+            format!("Start notifications with `hayloft bucket notify {bucket} --to {name}`.")
+        }
+        TargetKind::S3 => {
+            format!("Start replication with `hayloft bucket replicate {bucket} --to {name}/REMOTE_BUCKET`.")
+        }
+    }
+}
+
+fn names(buckets: &[TargetBucket]) -> String {
+    let names: Vec<&str> = buckets.iter().map(|bucket| bucket.name.as_str()).collect();
+    if names.is_empty() { "none".into() } else { names.join(", ") }
+}
+
+fn allowed(target: &TargetInfo) -> String {
+    if target.all_buckets { "all".into() } else { names(&target.buckets) }
+}
+
+fn kind(target: &TargetInfo) -> String {
+    match target.kind {
+        TargetKind::Webhook => {
+            format!("webhook ({})", json!(target.format).as_str().unwrap_or("unknown format"))
+        }
+        TargetKind::S3 => "S3 store".into(),
+    }
+}
+
+fn yes_or_no(flag: bool) -> String {
+    if flag { "yes" } else { "no" }.into()
+}
+
+fn show_list(targets: &[TargetInfo]) -> String {
+    let mut table = Table::new(&["Name", "Kind", "Address", "Alerts", "Allowed buckets", "Used by"]);
+    for target in targets {
+        table.row([
+            target.name.clone(),
+            kind(target),
+            target.address.clone(),
+            yes_or_no(target.alerts),
+            allowed(target),
+            names(&target.used_by),
+        ]);
+    }
+    if table.is_empty() {
+        "There are no targets: add one with `hayloft target add`.\n".into()
+    } else {
+        table.to_string()
+    }
+}
+
+fn show(target: &TargetInfo) -> String {
+    let mut pairs = vec![
+        ("Name", target.name.clone()),
+        ("Kind", kind(target)),
+        ("Address", target.address.clone()),
+        ("ARN", target.arn.clone()),
+    ];
+    match target.kind {
+        TargetKind::Webhook => pairs
+            .extend([("Token", yes_or_no(target.has_token)), ("Health alerts", yes_or_no(target.alerts))]),
+        TargetKind::S3 => pairs.extend([
+            ("Region", target.region.clone().unwrap_or_default()),
+            ("Access key", target.access_key_id.clone().unwrap_or_default()),
+            ("Virtual host", yes_or_no(target.virtual_host)),
+        ]),
+    }
+    pairs.extend([
+        ("Private CA", yes_or_no(target.has_ca_certificates)),
+        ("Allowed buckets", allowed(target)),
+        ("Used by", names(&target.used_by)),
+    ]);
+    fields(&pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn secret_files_are_read_as_editors_and_shells_save_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |bytes: &[u8], mode| {
+            let path = dir.path().join("token");
+            std::fs::write(&path, bytes).unwrap();
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).unwrap();
+            read_secret(&path)
+        };
+        for bytes in [&b"ab"[..], b"ab\n", b"\xef\xbb\xbfab\r\n", b"\xff\xfea\0b\0\r\0\n\0"] {
+            assert_eq!(read(bytes, 0o600).unwrap(), "ab");
+            assert!(read(bytes, 0o644).is_err());
+        }
+        for bytes in [&b"\n"[..], b"id\nsecret\n", b"\xe9\xe9\xe9"] {
+            assert!(read(bytes, 0o600).is_err(), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_target_is_shown_with_its_next_step() {
+        let target: TargetInfo = serde_json::from_value(json!({
+            "name": "thumbs", "kind": "webhook", "address": "https://a.example/...", "arn": "arn:minio:sqs::thumbs:webhook",
+            "format": "s3", "hasToken": true, "alerts": false, "virtualHost": false, "hasCaCertificates": false,
+            "allBuckets": false, "buckets": [{"id": "cd".repeat(16), "name": "photos"}], "usedBy": [],
+        }))
+        .unwrap();
+        assert!(show(&target).contains("Kind:            webhook (s3)\n"), "{}", show(&target));
+        assert!(next_step(&target).contains("`hayloft bucket notify photos --to thumbs`"));
+        assert!(show_list(&[target]).ends_with("no      photos           none\n"));
+    }
+}

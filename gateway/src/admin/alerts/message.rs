@@ -1,0 +1,189 @@
+//! What counts as trouble, and the text, JSON and headers of an alert.
+
+use super::state::{Alert, Observation, Trouble};
+use crate::admin::health::Problem;
+use hayloft_common::schema::setting::WebhookFormat;
+use hayloft_proto::admin::{ClusterHealth, HealthStatus};
+use http::{HeaderMap, HeaderValue};
+use serde::Serialize;
+
+/// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
+const MAX_TEXT_BYTES: usize = 1800;
+/// The health model calls the gateway that it runs on so, in the problems that no other gateway sees.
+const OWN_NAMES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
+
+/// The troubles in `health` and in the feeds, which are `None` until they have been surveyed.
+pub(super) fn observation(
+    health: &ClusterHealth,
+    feeds: Option<Vec<Problem>>,
+    instance: &str,
+    hostname: &str,
+) -> Observation {
+    let trouble = |what: &str, advice: &str| {
+        let named = OWN_NAMES
+            .iter()
+            .fold(what.to_owned(), |text, (own, other)| text.replace(own, &format!("{other} on {hostname}")));
+        Trouble {
+            gateway: (named != what).then(|| instance.to_owned()),
+            what: named,
+            advice: advice.to_owned(),
+        }
+    };
+    let has_quorum = health.partitions > 0 && health.partitions_quorum == health.partitions;
+    let outage = (!has_quorum)
+        .then(|| trouble("Requests fail: too few storage nodes are reachable for a quorum.", ""));
+    let problems = health.problems.iter().zip(&health.advice).map(|(what, advice)| trouble(what, advice));
+    let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
+    let feeds = feeds.into_iter().flatten().map(|problem| trouble(&problem.what, &problem.advice));
+    Observation { troubles: outage.into_iter().chain(problems).chain(feeds).collect(), is_partial }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Severity {
+    Resolved,
+    Problem,
+    Outage,
+}
+
+/// An alert as a webhook of the format `s3` receives it. The other formats get `text` alone.
+#[derive(Debug, Serialize)]
+pub(super) struct Message {
+    #[serde(rename = "EventName")]
+    event_name: &'static str,
+    /// Always empty, so that a consumer of bucket notifications passes over the message.
+    #[serde(rename = "Records")]
+    records: [(); 0],
+    severity: Severity,
+    status: HealthStatus,
+    gateway: String,
+    began: Vec<String>,
+    ended: Vec<String>,
+    ongoing: Vec<String>,
+    pub title: &'static str,
+    /// Slack and Mattermost show this field.
+    pub text: String,
+    /// Discord shows this one.
+    content: String,
+}
+
+impl Message {
+    pub fn new(alert: &Alert, health: &ClusterHealth, hostname: &str) -> Self {
+        let (severity, title) = if alert.began.is_empty() && alert.ongoing.is_empty() {
+            (Severity::Resolved, "Hayloft: resolved")
+        } else if health.status == HealthStatus::Unavailable {
+            (Severity::Outage, "Hayloft is unavailable")
+        } else {
+            (Severity::Problem, "Hayloft needs attention")
+        };
+        // While other trouble remains, it may only hide the old one: a node that is down reports no disks.
+        let ended = if severity == Severity::Resolved { "Resolved" } else { "No longer reported" };
+        let mut lines = vec![format!("{title}. {}", health.summary)];
+        lines.extend(alert.began.iter().map(|trouble| format!("New: {} {}", trouble.what, trouble.advice)));
+        lines.extend(alert.ended.iter().map(|trouble| format!("{ended}: {}", trouble.what)));
+        lines.extend(alert.ongoing.iter().map(|trouble| format!("Ongoing: {}", trouble.what)));
+        let text = format!("{}\nSent by the gateway on {hostname}.", join_within_limit(&lines));
+        let texts = |troubles: &[Trouble]| troubles.iter().map(|trouble| trouble.what.clone()).collect();
+        Self {
+            event_name: "hayloft:Alert",
+            records: [],
+            severity,
+            status: health.status,
+            gateway: hostname.to_owned(),
+            began: texts(&alert.began),
+            ended: texts(&alert.ended),
+            ongoing: texts(&alert.ongoing),
+            title,
+            content: text.clone(),
+            text,
+        }
+    }
+
+    /// ntfy's headers. Other receivers get none, because `Priority` has another meaning in HTTP.
+    pub fn headers(&self, format: WebhookFormat) -> HeaderMap {
+        let (priority, tags) = match self.severity {
+            Severity::Resolved => ("default", "white_check_mark"),
+            Severity::Problem => ("high", "warning"),
+            Severity::Outage => ("urgent", "rotating_light"),
+        };
+        let mut headers = HeaderMap::new();
+        if format == WebhookFormat::Text {
+            for (name, value) in [("title", self.title), ("priority", priority), ("tags", tags)] {
+                headers.insert(name, HeaderValue::from_static(value));
+            }
+        }
+        headers
+    }
+}
+
+/// One line for each, whatever characters a path or a receiver's error contains.
+fn join_within_limit(lines: &[String]) -> String {
+    let lines: Vec<String> =
+        lines.iter().map(|line| line.trim_end().replace(char::is_control, " ")).collect();
+    let mut text = lines.join("\n");
+    if text.len() > MAX_TEXT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        text.push_str("...\nRun `hayloft status` for the rest.");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::alerts::tests::trouble;
+    use serde_json::json;
+
+    fn health(status: &str, with_quorum: usize, problems: &[&str]) -> ClusterHealth {
+        serde_json::from_value(json!({
+            "status": status, "knownNodes": 3, "connectedNodes": 2, "storageNodes": 3, "storageNodesUp": 2, "storageNodesOk": 2,
+            "partitions": 256, "partitionsQuorum": with_quorum, "partitionsAllOk": 0, "summary": "Summary.",
+            "problems": problems, "advice": vec!["Check it."; problems.len()],
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn an_outage_is_trouble_and_hides_other_trouble() {
+        let seen = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
+        assert!(seen.is_partial && seen.troubles[0].what.starts_with("Requests fail"), "{seen:?}");
+        let seen = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
+        assert!(!seen.is_partial && seen.troubles.is_empty(), "{seen:?}");
+        assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
+    }
+
+    #[test]
+    fn a_problem_of_this_gateway_names_it() {
+        let problems = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
+        let troubles = observation(&health("degraded", 256, &problems), None, "id", "pi").troubles;
+        assert_eq!((troubles[0].gateway.as_deref(), troubles[1].gateway.as_deref()), (None, Some("id")));
+        assert_eq!(troubles[1].what, "The certificate of the gateway on pi has expired.");
+    }
+
+    #[test]
+    fn a_message_has_fields_for_chat_services_and_headers_for_ntfy() {
+        let alert = Alert {
+            began: vec![trouble("Disk /a\nb is full.")],
+            ended: vec![trouble("Old.")],
+            ongoing: vec![],
+        };
+        let message = Message::new(&alert, &health("degraded", 256, &[]), "pi");
+        let json = serde_json::to_value(&message).unwrap();
+        let text = "Hayloft needs attention. Summary.\nNew: Disk /a b is full.\nNo longer reported: Old.\nSent by the gateway on pi.";
+        assert_eq!(
+            (&json["text"], &json["content"], &json["Records"]),
+            (&json!(text), &json!(text), &json!([]))
+        );
+        assert_eq!(message.headers(WebhookFormat::Text)["priority"], "high");
+        assert!(message.headers(WebhookFormat::Slack).is_empty());
+        let over = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
+        assert!(over.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", over.text);
+    }
+
+    #[test]
+    fn a_long_message_fits_into_discord() {
+        let alert = Alert { began: vec![trouble(&"é".repeat(300)); 50], ..Alert::default() };
+        let text = Message::new(&alert, &health("degraded", 256, &[]), &"h".repeat(64)).text;
+        assert!(text.len() <= 2000 && text.contains("for the rest"), "{text}");
+    }
+}

@@ -1,0 +1,229 @@
+//! Health alerts: sends a message to the webhooks that ask for it when trouble begins, and when it ends.
+//!
+//! Every gateway watches the cluster, and the holder of a lease reports. What each target has received is stored in one record, so a
+//! restart or a new holder repeats nothing. The lease lives in a storage node's memory and needs no quorum. A gateway that cannot
+//! even ask for it reports by itself, because a duplicate is better than silence.
+
+mod message;
+mod state;
+#[cfg(test)]
+mod tests;
+
+use super::health::{Monitor, assess, feed_problems};
+use crate::delivery::WebhookClient;
+use crate::domain::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
+use hayloft_common::env::Env;
+use hayloft_common::schema::setting::number::ALERTS;
+use hayloft_common::schema::setting::{Destination, Targets, Webhook};
+use hayloft_proto::admin::ClusterHealth;
+use message::Message;
+use parking_lot::Mutex;
+use state::{Alert, Duty, Record, Tracker};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const LEASE: &str = "alerts";
+const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
+/// Between two observations.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Longer than the admin interface's own polls, so that a gateway with an admin port does not poll twice.
+const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
+/// For the survey of the feeds, and for the copy of the record that a gateway falls back on when the quorum is lost.
+const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
+/// The longest that reading and writing the record may delay an alert.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a failed delivery doubles between these.
+const MIN_RETRY: Duration = Duration::from_secs(5);
+const MAX_RETRY: Duration = Duration::from_mins(2);
+
+/// The health alerts of one gateway.
+pub struct Alerts {
+    env: Env,
+    gateway: Arc<Gateway>,
+    monitor: Arc<Monitor>,
+    /// Identifies this gateway in the record, across restarts.
+    instance: String,
+    hostname: String,
+    duty: Mutex<Duty>,
+    /// The targets whose last delivery failed.
+    retries: Mutex<BTreeMap<String, Retry>>,
+}
+
+#[derive(Clone, Copy)]
+struct Retry {
+    at: Duration,
+    pause: Duration,
+}
+
+fn receivers(targets: Targets) -> BTreeMap<String, Webhook> {
+    let webhooks = targets.0.into_iter().filter_map(|(name, target)| match target.destination {
+        Destination::Webhook(webhook) if target.alerts => Some((name, webhook)),
+        _ => None,
+    });
+    webhooks.collect()
+}
+
+impl Alerts {
+    pub fn new(env: Env, gateway: Arc<Gateway>, monitor: Arc<Monitor>, instance: String) -> Self {
+        let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        Self {
+            env,
+            gateway,
+            monitor,
+            instance,
+            hostname,
+            duty: Mutex::new(Duty::Own),
+            retries: Mutex::default(),
+        }
+    }
+
+    /// Never returns. Without a target for alerts it sends no request at all.
+    pub async fn run(self) {
+        loop {
+            if !self.receivers().is_empty() {
+                // The lease is renewed separately, because a slow receiver can take longer than it lasts.
+                tokio::select! {
+                    biased;
+                    () = Box::pin(self.keep_lease()) => {}
+                    () = Box::pin(self.watch()) => {}
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn receivers(&self) -> BTreeMap<String, Webhook> {
+        receivers(self.gateway.control.last_known_targets())
+    }
+
+    async fn keep_lease(&self) {
+        let mut answered_at = self.env.now();
+        loop {
+            let answer = if self.is_cut_off() {
+                // The lease runs out, and passes to a gateway that may reach the receivers.
+                Some(false)
+            } else {
+                let asked = timeout(LEASE_TTL, self.gateway.feed.take_lease(LEASE_SHARD, LEASE, Vec::new()));
+                asked.await.ok().and_then(Result::ok)
+            };
+            match answer {
+                Some(is_holder) => {
+                    answered_at = self.env.now();
+                    *self.duty.lock() = if is_holder { Duty::Cluster } else { Duty::Own };
+                }
+                None if self.env.now().saturating_sub(answered_at) >= LEASE_TTL => {
+                    *self.duty.lock() = Duty::Cluster
+                }
+                None => {}
+            }
+            sleep(LEASE_RENEWAL).await;
+        }
+    }
+
+    /// Whether deliveries to every receiver have failed, and are not to be retried yet.
+    fn is_cut_off(&self) -> bool {
+        self.receivers().keys().all(|name| self.is_paused(name))
+    }
+
+    fn is_paused(&self, target: &str) -> bool {
+        self.retries.lock().get(target).is_some_and(|retry| self.env.now() < retry.at)
+    }
+
+    /// Returns when no target receives alerts any more.
+    async fn watch(&self) {
+        let mut tracker = Tracker::new(self.instance.clone(), self.env.now());
+        let mut refresh_at = Duration::ZERO;
+        loop {
+            let health = self.observe(&mut tracker).await;
+            let is_over = self.receivers().is_empty();
+            if is_over
+                || self.env.now() >= refresh_at
+                || tracker.has_unsaved()
+                || !self.due(&tracker).is_empty()
+            {
+                self.synchronize(&mut tracker).await;
+                refresh_at = self.env.now() + REFRESH_INTERVAL;
+            }
+            if is_over {
+                return self.retries.lock().clear();
+            }
+            let due = self.due(&tracker);
+            let sent = due.iter().map(|(name, webhook, alert)| self.deliver(name, webhook, alert, &health));
+            for ((name, _, alert), is_delivered) in due.iter().zip(futures::future::join_all(sent).await) {
+                if is_delivered {
+                    tracker.delivered(name, alert);
+                }
+            }
+            if !due.is_empty() {
+                self.synchronize(&mut tracker).await;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    async fn observe(&self, tracker: &mut Tracker) -> ClusterHealth {
+        self.monitor.survey_feeds(REFRESH_INTERVAL);
+        self.monitor.poll_nodes_if_older(REPORT_MAX_AGE).await;
+        let facts = self.monitor.facts();
+        let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
+        tracker.observe(self.env.now(), message::observation(&health, feeds, &self.instance, &self.hostname));
+        health
+    }
+
+    fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
+        let duty = *self.duty.lock();
+        let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));
+        ready
+            .filter_map(|(name, webhook)| tracker.due(&name, duty).map(|alert| (name, webhook, alert)))
+            .collect()
+    }
+
+    /// Reads the record, and adds what this gateway has delivered. After a failure the tracker goes on with what it knows.
+    async fn synchronize(&self, tracker: &mut Tracker) {
+        let control = &self.gateway.control;
+        let synchronized = async {
+            let settings = control.read_settings(Targets::BUCKET).await?;
+            let stored: Record = match settings.row.document(ALERTS).map(serde_json::from_slice) {
+                Some(Ok(record)) => record,
+                Some(Err(error)) => {
+                    tracing::warn!(%error, "the record of sent alerts cannot be parsed, so alerts may be repeated");
+                    Record::default()
+                }
+                None => Record::default(),
+            };
+            // Read after the record, so that a target which is missing here was removed, and not just added.
+            let receivers = receivers(control.targets().await?);
+            let names: Vec<&str> = receivers.keys().map(String::as_str).collect();
+            if let Some(record) = tracker.merge(&stored, &names) {
+                control.set_record(Targets::BUCKET, ALERTS, &record).await?;
+            }
+            Ok::<(), DomainError>(())
+        };
+        match timeout(STORE_TIMEOUT, Box::pin(synchronized)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::debug!(%error, "cannot update the record of sent alerts"),
+            Err(_) => tracing::debug!("the update of the record of sent alerts timed out"),
+        }
+    }
+
+    /// Returns whether the receiver accepted the message.
+    async fn deliver(&self, name: &str, webhook: &Webhook, alert: &Alert, health: &ClusterHealth) -> bool {
+        let message = Message::new(alert, health, &self.hostname);
+        let posted = async {
+            let client = WebhookClient::new(&self.env, webhook)?;
+            client.post_with(&message, &message.text, message.headers(webhook.format)).await
+        };
+        let Err(error) = posted.await else {
+            tracing::info!(receiver = name, title = message.title, "sent a health alert");
+            self.retries.lock().remove(name);
+            return true;
+        };
+        tracing::warn!(receiver = name, %error, "cannot send a health alert; will retry");
+        let mut retries = self.retries.lock();
+        let pause = retries.get(name).map_or(MIN_RETRY, |retry| (retry.pause * 2).min(MAX_RETRY));
+        retries.insert(name.to_owned(), Retry { at: self.env.now() + pause, pause });
+        false
+    }
+}

@@ -1,0 +1,184 @@
+//! Decides which alerts are due. Pure: the caller supplies the time, the troubles and the stored record.
+
+use crate::admin::events::gist;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long trouble must last before it is reported, and be gone before its end is. A restart of a node takes less.
+const CONFIRMATION: Duration = Duration::from_secs(30);
+/// The most that one observation counts for, so that a late one confirms nothing by itself.
+const MAX_STEP: Duration = Duration::from_secs(10);
+/// A gateway that has watched for less does not know yet whether reported trouble is still there.
+const WARM_UP: Duration = Duration::from_mins(1);
+/// Troubles that are tracked at once. The worst come first.
+pub(super) const MAX_TROUBLES: usize = 50;
+/// Entries kept for a target. Those of a gateway that never returns are pushed out eventually.
+const MAX_REPORTED: usize = 4 * MAX_TROUBLES;
+
+/// Something that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Trouble {
+    pub what: String,
+    #[serde(skip)]
+    pub advice: String,
+    /// Set if only this gateway can see it, such as its own certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<String>,
+}
+
+impl Trouble {
+    /// The same for as long as only figures change.
+    fn key(&self) -> Key {
+        (gist(&self.what), self.gateway.clone())
+    }
+}
+
+type Key = (String, Option<String>);
+
+/// The stored record: for each target, the troubles whose beginning it has received, the oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(default)]
+    pub reported: BTreeMap<String, Vec<Trouble>>,
+}
+
+impl Record {
+    fn set(&mut self, target: &str, key: &Key, trouble: Option<&Trouble>) {
+        let reported = self.reported.entry(target.to_owned()).or_default();
+        match trouble {
+            None => reported.retain(|known| known.key() != *key),
+            Some(trouble) if reported.iter().all(|known| known.key() != *key) => {
+                reported.push(Trouble { advice: String::new(), ..trouble.clone() });
+                reported.drain(..reported.len().saturating_sub(MAX_REPORTED));
+            }
+            Some(_) => {}
+        }
+        self.reported.retain(|_, reported| !reported.is_empty());
+    }
+}
+
+/// The content of one message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Alert {
+    pub began: Vec<Trouble>,
+    pub ended: Vec<Trouble>,
+    /// Reported earlier, and still present.
+    pub ongoing: Vec<Trouble>,
+}
+
+/// What a gateway reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// The cluster's troubles and its own.
+    Cluster,
+    /// Only its own: another gateway holds the lease.
+    Own,
+}
+
+/// What a gateway sees at one moment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Observation {
+    pub troubles: Vec<Trouble>,
+    /// Some trouble may be hidden, as during an outage, so absence proves nothing.
+    pub is_partial: bool,
+}
+
+/// The alerts of one gateway.
+pub(super) struct Tracker {
+    gateway: String,
+    started: Duration,
+    observed_at: Duration,
+    present: Observation,
+    /// Rises while a trouble is present and falls while it is absent, between zero and `CONFIRMATION`. Unlike a timer that restarts,
+    /// this also confirms a node that crashes again and again.
+    levels: BTreeMap<Key, Duration>,
+    /// The stored record, with `unsaved` applied.
+    record: Record,
+    /// What was delivered from here, until a read shows it in the stored record. `None` is an end.
+    unsaved: BTreeMap<(String, Key), Option<Trouble>>,
+}
+
+impl Tracker {
+    pub fn new(gateway: String, now: Duration) -> Self {
+        Self {
+            gateway,
+            started: now,
+            observed_at: now,
+            present: Observation::default(),
+            levels: BTreeMap::new(),
+            record: Record::default(),
+            unsaved: BTreeMap::new(),
+        }
+    }
+
+    pub fn observe(&mut self, now: Duration, mut observation: Observation) {
+        let step = now.saturating_sub(self.observed_at).min(MAX_STEP);
+        let mut levels = BTreeMap::new();
+        observation.troubles.retain(|trouble| {
+            let level = self.levels.get(&trouble.key()).map_or(Duration::ZERO, |level| *level + step);
+            levels.len() < MAX_TROUBLES && levels.insert(trouble.key(), level.min(CONFIRMATION)).is_none()
+        });
+        for (key, level) in std::mem::take(&mut self.levels) {
+            if level > step {
+                levels.entry(key).or_insert(level.saturating_sub(step));
+            }
+        }
+        (self.levels, self.present, self.observed_at) = (levels, observation, now);
+    }
+
+    /// The message that `target` should get now.
+    pub fn due(&self, target: &str, duty: Duty) -> Option<Alert> {
+        let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
+        let has = |troubles: &[Trouble], one: &Trouble| troubles.iter().any(|other| other.key() == one.key());
+        let level = |trouble: &Trouble| self.levels.get(&trouble.key()).copied().unwrap_or_default();
+        let is_mine = |trouble: &Trouble| match &trouble.gateway {
+            Some(gateway) => *gateway == self.gateway,
+            None => duty == Duty::Cluster,
+        };
+        let (ongoing, mut began): (Vec<_>, Vec<_>) =
+            self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));
+        began.retain(is_mine);
+        let has_unconfirmed = !began.is_empty();
+        // What is half confirmed joins a message that is due anyway, so that one failure makes one message.
+        began.retain(|trouble| level(trouble) >= CONFIRMATION / 2);
+        let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
+        let is_ending = |trouble: &&Trouble| {
+            can_end
+                && is_mine(trouble)
+                && !has(&self.present.troubles, trouble)
+                && level(trouble) <= CONFIRMATION / 2
+        };
+        let ended: Vec<Trouble> = reported.iter().filter(is_ending).cloned().collect();
+        let is_due = began.iter().any(|trouble| level(trouble) == CONFIRMATION)
+            || ended.iter().any(|trouble| level(trouble).is_zero());
+        let is_false_all_clear = began.is_empty() && ongoing.is_empty() && has_unconfirmed;
+        (is_due && !is_false_all_clear).then_some(Alert { began, ended, ongoing })
+    }
+
+    pub fn delivered(&mut self, target: &str, alert: &Alert) {
+        let began = alert.began.iter().map(|trouble| (trouble.key(), Some(trouble.clone())));
+        for (key, trouble) in began.chain(alert.ended.iter().map(|trouble| (trouble.key(), None))) {
+            self.record.set(target, &key, trouble.as_ref());
+            self.unsaved.insert((target.to_owned(), key), trouble);
+        }
+    }
+
+    pub fn has_unsaved(&self) -> bool {
+        !self.unsaved.is_empty()
+    }
+
+    /// Takes the record as it was just read, and the targets that receive alerts. Returns the record to store, if it differs.
+    pub fn merge(&mut self, stored: &Record, targets: &[&str]) -> Option<Record> {
+        self.record = stored.clone();
+        for ((target, key), trouble) in &self.unsaved {
+            self.record.set(target, key, trouble.as_ref());
+        }
+        self.record.reported.retain(|target, _| targets.contains(&target.as_str()));
+        if self.record == *stored {
+            self.unsaved.clear();
+            return None;
+        }
+        Some(self.record.clone())
+    }
+}

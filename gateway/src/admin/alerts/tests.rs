@@ -1,0 +1,176 @@
+//! The alert state machine over made-up timelines.
+
+use super::state::{Alert, Duty, MAX_TROUBLES, Observation, Record, Tracker, Trouble};
+use std::time::Duration;
+
+const TARGET: &str = "phone";
+const DOWN: &str = "Storage node lyon is down.";
+const REFILL: &str = "Storage node lyon is being refilled.";
+const OUTAGE: &str = "Requests fail.";
+
+pub(super) fn trouble(what: &str) -> Trouble {
+    Trouble { what: what.to_owned(), advice: String::new(), gateway: None }
+}
+
+fn texts(troubles: &[Trouble]) -> Vec<&str> {
+    troubles.iter().map(|trouble| trouble.what.as_str()).collect()
+}
+
+/// A gateway that observes every two seconds.
+struct Gateway {
+    tracker: Tracker,
+    now: Duration,
+    duty: Duty,
+    has_quorum: bool,
+    is_receiver_up: bool,
+    writes: usize,
+}
+
+impl Gateway {
+    fn start(name: &str) -> Self {
+        let tracker = Tracker::new(name.to_owned(), Duration::ZERO);
+        Self {
+            tracker,
+            now: Duration::ZERO,
+            duty: Duty::Cluster,
+            has_quorum: true,
+            is_receiver_up: true,
+            writes: 0,
+        }
+    }
+
+    fn run(&mut self, record: &mut Record, secs: u64, troubles: &[&str]) -> Vec<Alert> {
+        self.run_with(record, secs, &troubles.iter().copied().map(trouble).collect::<Vec<_>>())
+    }
+
+    fn run_with(&mut self, record: &mut Record, secs: u64, troubles: &[Trouble]) -> Vec<Alert> {
+        let mut sent = Vec::new();
+        for _ in 0..secs / 2 {
+            self.now += Duration::from_secs(2);
+            let observation = Observation { troubles: troubles.to_vec(), is_partial: !self.has_quorum };
+            self.tracker.observe(self.now, observation);
+            if self.has_quorum
+                && let Some(next) = self.tracker.merge(record, &[TARGET])
+            {
+                *record = serde_json::from_slice(&serde_json::to_vec(&next).unwrap()).unwrap();
+                self.writes += 1;
+            }
+            if let Some(alert) = self.tracker.due(TARGET, self.duty).filter(|_| self.is_receiver_up) {
+                self.tracker.delivered(TARGET, &alert);
+                sent.push(alert);
+            }
+        }
+        sent
+    }
+}
+
+#[test]
+fn trouble_makes_one_message_and_one_write_when_it_begins_and_when_it_ends() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    assert_eq!(gateway.run(record, 600, &[]), []);
+    assert_eq!(gateway.run(record, 34, &[DOWN]), [Alert { began: vec![trouble(DOWN)], ..Alert::default() }]);
+    assert_eq!(gateway.run(record, 3600, &[DOWN]), []);
+    assert_eq!(gateway.run(record, 600, &[]), [Alert { ended: vec![trouble(DOWN)], ..Alert::default() }]);
+    assert_eq!((gateway.writes, &*record), (2, &Record::default()));
+    assert!(!gateway.tracker.has_unsaved());
+}
+
+#[test]
+fn short_flaps_are_suppressed_but_a_crash_loop_is_reported_once() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    let mut flap = |down, up| -> usize {
+        (0..20).map(|_| gateway.run(record, down, &[DOWN]).len() + gateway.run(record, up, &[]).len()).sum()
+    };
+    assert_eq!(flap(20, 60), 0);
+    assert_eq!(flap(20, 6), 1);
+}
+
+#[test]
+fn changing_figures_make_no_message_but_a_change_in_kind_does() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    assert_eq!(gateway.run(record, 100, &["Disk /a is nearly full: 1.2 GB of 2.0 TB left."]).len(), 1);
+    assert_eq!(gateway.run(record, 100, &["Disk /a is nearly full: 900.0 MB of 2.0 TB left."]), []);
+    let sent = gateway.run(record, 100, &["Disk /a is full."]);
+    assert_eq!((sent.len(), texts(&sent[0].began), sent[0].ended.len()), (1, vec!["Disk /a is full."], 1));
+}
+
+#[test]
+fn troubles_that_begin_together_share_a_message() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    assert_eq!(gateway.run(record, 8, &[DOWN]), []);
+    let sent = gateway.run(record, 100, &[DOWN, OUTAGE]);
+    assert_eq!((sent.len(), texts(&sent[0].began)), (1, vec![DOWN, OUTAGE]));
+}
+
+#[test]
+fn there_is_no_all_clear_while_new_trouble_is_being_confirmed() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    gateway.run(record, 100, &[DOWN]);
+    assert_eq!(gateway.run(record, 26, &[]), []);
+    let sent = gateway.run(record, 100, &[REFILL]);
+    assert_eq!((sent.len(), texts(&sent[0].began), texts(&sent[0].ended)), (1, vec![REFILL], vec![DOWN]));
+}
+
+#[test]
+fn a_restart_or_a_new_lease_holder_repeats_nothing() {
+    let record = &mut Record::default();
+    let mut follower = Gateway { duty: Duty::Own, ..Gateway::start("b") };
+    assert_eq!(follower.run(record, 100, &[DOWN]), []);
+    assert_eq!(Gateway::start("a").run(record, 100, &[DOWN]).len(), 1);
+    let mut restarted = Gateway::start("a");
+    assert_eq!(restarted.run(record, 10, &[]), [], "it has no reports yet");
+    assert_eq!(restarted.run(record, 100, &[DOWN]), []);
+    follower.duty = Duty::Cluster;
+    assert_eq!(follower.run(record, 100, &[DOWN]), []);
+    assert_eq!(texts(&follower.run(record, 100, &[])[0].ended), [DOWN]);
+}
+
+#[test]
+fn a_message_stays_due_until_the_receiver_takes_it() {
+    let (mut gateway, record) =
+        (Gateway { is_receiver_up: false, ..Gateway::start("a") }, &mut Record::default());
+    gateway.run(record, 600, &[DOWN]);
+    assert_eq!(gateway.writes, 0);
+    gateway.is_receiver_up = true;
+    assert_eq!(gateway.run(record, 600, &[DOWN]).len(), 1);
+}
+
+#[test]
+fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    gateway.run(record, 100, &["Disk /a is full."]);
+    gateway.has_quorum = false;
+    let sent = gateway.run(record, 600, &[OUTAGE]);
+    assert_eq!(sent, [Alert { began: vec![trouble(OUTAGE)], ..Alert::default() }], "the disk is only hidden");
+    (gateway.has_quorum, gateway.duty) = (true, Duty::Own);
+    assert_eq!(gateway.run(record, 10, &[]), []);
+    let sent = Gateway::start("b").run(record, 100, &["Disk /a is full."]);
+    assert_eq!((sent.len(), texts(&sent[0].ended), sent[0].ongoing.len()), (1, vec![OUTAGE], 1));
+}
+
+#[test]
+fn a_gateway_alone_reports_what_only_it_can_see() {
+    let record = &mut Record::default();
+    let own = [Trouble { gateway: Some("b".into()), ..trouble("The certificate has expired.") }];
+    let mut follower = Gateway { duty: Duty::Own, ..Gateway::start("b") };
+    assert_eq!(follower.run_with(record, 100, &own).len(), 1);
+    assert_eq!(Gateway::start("a").run(record, 600, &[]), []);
+    assert_eq!(follower.run(record, 100, &[])[0].ended, own);
+}
+
+#[test]
+fn a_write_that_another_gateway_overwrote_is_repeated() {
+    let mut tracker = Tracker::new("a".into(), Duration::ZERO);
+    tracker.delivered(TARGET, &Alert { began: vec![trouble(DOWN)], ..Alert::default() });
+    let written = tracker.merge(&Record::default(), &[TARGET]).unwrap();
+    assert_eq!(tracker.merge(&Record::default(), &[TARGET]).as_ref(), Some(&written));
+    assert_eq!(tracker.merge(&written, &[TARGET]), None);
+    assert_eq!(tracker.merge(&written, &[]), Some(Record::default()), "the target was removed");
+}
+
+#[test]
+fn the_number_of_troubles_is_bounded() {
+    let many: Vec<Trouble> = (0..500).map(|n| trouble(&format!("Node n{n} is down."))).collect();
+    let sent = Gateway::start("a").run_with(&mut Record::default(), 40, &many);
+    assert_eq!((sent.len(), sent[0].began.len()), (1, MAX_TROUBLES));
+}

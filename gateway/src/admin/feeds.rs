@@ -1,0 +1,56 @@
+//! The endpoints of change feeds: their subscribers, their limits, and skipping events.
+
+use super::buckets::bucket_id;
+use super::health::{all_feeds, bucket_feed, feed_record};
+use super::{Admin, AdminError, Call};
+use crate::delivery::{self, Skip};
+use crate::domain::DomainError;
+use hayloft_common::capability::Capability;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::number::FEED;
+use hayloft_proto::admin::{BucketFeed, SkipFeedEvents, SkippedEvents, UpdateBucketFeed};
+use std::ops::RangeInclusive;
+
+/// From a minute to a year.
+const KEEP_SECS: RangeInclusive<u64> = 60..=366 * 86_400;
+const MAX_EVENTS: RangeInclusive<u64> = 100..=1_000_000_000;
+
+impl Admin {
+    pub(super) async fn list_feeds(&self) -> Result<Vec<BucketFeed>, DomainError> {
+        all_feeds(&self.gateway, self.monitor.now_ms()).await
+    }
+
+    pub(super) async fn feed_of(&self, id: BucketId) -> Result<BucketFeed, DomainError> {
+        let targets = self.gateway.control.targets().await?;
+        bucket_feed(&self.gateway, id, &targets, self.monitor.now_ms()).await
+    }
+
+    pub(super) async fn feed_info(&self, call: &Call) -> Result<BucketFeed, AdminError> {
+        Ok(self.feed_of(bucket_id(call.need("id")?)?).await?)
+    }
+
+    pub(super) async fn update_feed(&self, call: &Call) -> Result<BucketFeed, AdminError> {
+        let (id, control) = (bucket_id(call.need("id")?)?, &self.gateway.control);
+        let UpdateBucketFeed { keep_secs, max_events } = call.json()?;
+        if keep_secs.is_some_and(|secs| !KEEP_SECS.contains(&secs)) {
+            return Err(AdminError::bad("events must be kept for between 1 minute and 366 days"));
+        }
+        if max_events.is_some_and(|events| !MAX_EVENTS.contains(&events)) {
+            let (least, most) = MAX_EVENTS.into_inner();
+            return Err(AdminError::bad(format!("the limit of events must be between {least} and {most}")));
+        }
+        control.require(Capability::ChangeFeed)?;
+        control.bucket_row(id).await?;
+        let mut record = feed_record(&control.read_settings(id).await?.row)?;
+        record.keep_seconds = keep_secs.or(record.keep_seconds);
+        record.max_events = max_events.or(record.max_events);
+        control.set_record(id, FEED, &record).await?;
+        Ok(self.feed_of(id).await?)
+    }
+
+    pub(super) async fn skip_events(&self, request: SkipFeedEvents) -> Result<SkippedEvents, DomainError> {
+        let row = self.gateway.control.bucket_row(request.bucket_id).await?;
+        let skip = if request.all { Skip::All } else { Skip::Oldest };
+        Ok(SkippedEvents { skipped: delivery::skip(&self.gateway, &row, &request.target, skip).await? })
+    }
+}

@@ -1,0 +1,122 @@
+//! What is wrong with the subscribers of change feeds. These are warnings: the cluster's own data is not at risk.
+
+use super::problems::{Problem, problem};
+use hayloft_common::config::size::human_duration;
+use hayloft_proto::admin::{BucketFeed, FeedSubscriber, SubscriberKind};
+use std::time::Duration;
+
+/// A receiver that fails for less is probably being restarted.
+const GRACE_SECS: u64 = 300;
+const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
+
+pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
+    let of_feed = |feed| -> Vec<Problem> {
+        let BucketFeed { subscribers, .. } = feed;
+        let checks = [lost, failing, refused, far_behind];
+        subscribers
+            .iter()
+            .flat_map(|subscriber| checks.map(|check| check(feed, subscriber)))
+            .flatten()
+            .collect()
+    };
+    feeds.iter().flat_map(of_feed).collect()
+}
+
+/// Names are quoted, so that one that begins with a digit is not taken for a figure.
+fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> String {
+    let activity = match subscriber.kind {
+        SubscriberKind::Notification => "Delivery of notifications",
+        SubscriberKind::Replication => "Replication",
+    };
+    format!("{activity} from bucket \"{}\" to target \"{}\"", feed.bucket, subscriber.target)
+}
+
+fn duration(secs: u64) -> String {
+    human_duration(Duration::from_secs(secs))
+}
+
+fn lost(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    let advice = match subscriber.kind {
+        SubscriberKind::Notification => {
+            "The webhook gets a hayloft:Gap record: its application must list the bucket to catch up."
+        }
+        SubscriberKind::Replication => {
+            "Both buckets are compared in full when the target is reachable, so no object is left out."
+        }
+    };
+    let what = || format!("{} has lost events at the limits of the feed.", subject(feed, subscriber));
+    subscriber.lost_events.then(|| problem(MANUAL, what(), advice))
+}
+
+fn failing(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    let secs = subscriber.failing_secs.filter(|secs| *secs >= GRACE_SECS)?;
+    let what = format!("{} has been failing for {}.", subject(feed, subscriber), duration(secs));
+    let cause = subscriber.last_error.as_ref().map(|error| format!(" Last error: {error}"));
+    let advice =
+        format!("Check it with `hayloft target test {}`.{}", subscriber.target, cause.unwrap_or_default());
+    Some(problem(MANUAL, what, advice))
+}
+
+fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    let count = subscriber
+        .replication
+        .as_ref()
+        .map(|replication| replication.failed_objects)
+        .filter(|count| *count > 0)?;
+    let what = format!("{} cannot send {count} of the objects.", subject(feed, subscriber));
+    Some(problem(
+        MANUAL,
+        what,
+        format!("They are retried. `hayloft bucket feed {}` names them, with the reasons.", feed.bucket),
+    ))
+}
+
+fn far_behind(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+    let (backlog, age) = (subscriber.backlog, subscriber.oldest_secs?);
+    // A backlog that is too long to count may be near the limit, unless it is a burst of the last minutes.
+    let is_long = backlog >= feed.max_events.div_ceil(2) || subscriber.backlog_capped && age >= GRACE_SECS;
+    ((is_long || age >= feed.keep_secs.div_ceil(2)) && !subscriber.lost_events).then(|| {
+        let advice = format!(
+            "Its backlog is {}{backlog} (limit {}), and the oldest event has waited {} (limit {}). Events beyond a limit are \
+             dropped. Repair the target, or raise the limits with `hayloft bucket feed`.",
+            if subscriber.backlog_capped { "more than " } else { "" },
+            feed.max_events,
+            duration(age),
+            duration(feed.keep_secs),
+        );
+        problem(MANUAL, format!("{} is far behind.", subject(feed, subscriber)), advice)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn warnings(state: &Value) -> Vec<String> {
+        let mut subscriber = json!({"kind": "replication", "target": "offsite", "backlog": 1, "backlogCapped": false, "lostEvents": false});
+        subscriber.as_object_mut().unwrap().extend(state.as_object().unwrap().clone());
+        let feed = json!({"bucketId": "cd".repeat(16), "bucket": "photos", "keepSecs": 1000, "maxEvents": 100, "subscribers": [subscriber]});
+        feed_problems(&[serde_json::from_value(feed).unwrap()])
+            .into_iter()
+            .map(|problem| problem.what)
+            .collect()
+    }
+
+    #[test]
+    fn a_subscriber_is_judged_by_its_failures_its_backlog_and_its_losses() {
+        assert!(warnings(&json!({"failingSecs": 299, "backlog": 49, "oldestSecs": 499})).is_empty());
+        assert_eq!(
+            warnings(&json!({"failingSecs": 300})),
+            ["Replication from bucket \"photos\" to target \"offsite\" has been failing for 5 min."]
+        );
+        assert!(warnings(&json!({"backlog": 50, "oldestSecs": 1}))[0].contains("far behind"));
+        assert!(warnings(&json!({"oldestSecs": 500}))[0].contains("far behind"));
+        assert!(warnings(&json!({"backlogCapped": true, "oldestSecs": 299})).is_empty());
+        assert!(warnings(&json!({"backlogCapped": true, "oldestSecs": 300}))[0].contains("far behind"));
+        let replication = json!({"remoteBucket": "copy", "comparing": false, "failedObjects": 2, "skippedVersions": 0, "extraObjects": 0});
+        assert!(warnings(&json!({"replication": replication}))[0].ends_with("cannot send 2 of the objects."));
+        let lost = warnings(&json!({"lostEvents": true, "backlog": 100, "oldestSecs": 1}));
+        assert!(lost.len() == 1 && lost[0].contains("has lost events"), "{lost:?}");
+    }
+}

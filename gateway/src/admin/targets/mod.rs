@@ -1,0 +1,290 @@
+//! The endpoints of targets. No response contains a token, a secret key or the path of a webhook.
+
+mod settings;
+
+use super::health::bucket_name;
+use super::{Admin, AdminError, Call};
+use crate::delivery::{WebhookClient, replicate};
+use crate::domain::{Control, DomainError};
+use crate::http::date;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::{Destination, RemoteStore, Replication, Setting as _, Target, Webhook};
+use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, TestTarget};
+use http::StatusCode;
+use serde_json::json;
+use settings::{changed_target, new_target, shown_format};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The S3 client retries for longer than an operator waits for a test.
+const STORE_TEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The existing buckets, and the targets that their settings name.
+struct Usage {
+    names: BTreeMap<BucketId, String>,
+    users: BTreeMap<String, BTreeSet<BucketId>>,
+}
+
+impl Usage {
+    /// Deleted buckets are left out.
+    fn shown<'a>(&self, ids: impl IntoIterator<Item = &'a BucketId>) -> Vec<TargetBucket> {
+        let named = ids
+            .into_iter()
+            .filter_map(|id| Some(TargetBucket { id: *id, name: self.names.get(id)?.clone() }));
+        let mut buckets: Vec<TargetBucket> = named.collect();
+        buckets.sort_by(|a, b| a.name.cmp(&b.name));
+        buckets
+    }
+
+    fn users_of(&self, target: &str) -> Vec<TargetBucket> {
+        self.shown(self.users.get(target).into_iter().flatten())
+    }
+
+    fn info(&self, name: &str, target: &Target) -> TargetInfo {
+        let address = target.destination.address();
+        let (webhook, store) = match &target.destination {
+            Destination::Webhook(webhook) => (Some(webhook), None),
+            Destination::Store(store) => (None, Some(store)),
+        };
+        let (kind, url, arn, certificates) = match &target.destination {
+            Destination::Webhook(Webhook { url, ca_certificates, .. }) => {
+                (TargetKind::Webhook, url, format!("arn:minio:sqs::{name}:webhook"), ca_certificates)
+            }
+            Destination::Store(RemoteStore { endpoint, ca_certificates, .. }) => {
+                (TargetKind::S3, endpoint, format!("arn:aws:iam:::role/{name}"), ca_certificates)
+            }
+        };
+        TargetInfo {
+            name: name.to_owned(),
+            kind,
+            address: if url.trim_end_matches('/') == address {
+                address.to_owned()
+            } else {
+                format!("{address}/...")
+            },
+            arn,
+            format: webhook.and_then(|webhook| shown_format(webhook.format)),
+            has_token: webhook.is_some_and(|webhook| webhook.token.is_some()),
+            alerts: target.alerts,
+            region: store.map(|store| store.region.clone()),
+            access_key_id: store.map(|store| store.access_key_id.clone()),
+            virtual_host: store.is_some_and(|store| store.virtual_host),
+            has_ca_certificates: certificates.is_some(),
+            all_buckets: target.all_buckets,
+            buckets: self.shown(&target.buckets),
+            used_by: self.users_of(name),
+        }
+    }
+
+    /// Refuses to take the target from buckets that use it, unless the call says `force`. `new` is `None` for a deletion.
+    fn check_users(&self, call: &Call, old: &Target, new: Option<&Target>) -> Result<(), AdminError> {
+        let name = call.need("name")?;
+        let is_cut_off =
+            |bucket: &TargetBucket| old.allows(bucket.id) && !new.is_some_and(|new| new.allows(bucket.id));
+        let buckets: Vec<String> =
+            self.users_of(name).into_iter().filter(is_cut_off).map(|bucket| bucket.name).collect();
+        if buckets.is_empty() || call.query.get("force") == Some("true") {
+            return Ok(());
+        }
+        let text = format!(
+            "target `{name}` was not changed, because deliveries from these buckets would stop: {}. Turn their notifications or \
+             replication off first, or force the change",
+            buckets.join(", ")
+        );
+        Err(AdminError::new(StatusCode::CONFLICT, "TargetInUse", text))
+    }
+}
+
+impl Admin {
+    async fn usage(&self) -> Result<Usage, DomainError> {
+        let control = &self.gateway.control;
+        let (buckets, settings) = tokio::try_join!(control.list_buckets(), control.all_settings())?;
+        let mut users: BTreeMap<String, BTreeSet<BucketId>> = BTreeMap::new();
+        for row in &settings {
+            // A setting that cannot be parsed delivers nothing.
+            for subscriber in Control::subscribers_of(row).unwrap_or_default() {
+                users.entry(subscriber.target).or_default().insert(row.bucket);
+            }
+        }
+        Ok(Usage { names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(), users })
+    }
+
+    async fn target(&self, name: &str) -> Result<Target, AdminError> {
+        let missing = || {
+            AdminError::not_found(
+                "NoSuchTarget",
+                format!("there is no target `{name}`: see `hayloft target list`"),
+            )
+        };
+        self.gateway.control.targets().await?.0.remove(name).ok_or_else(missing)
+    }
+
+    pub(super) async fn list_targets(&self) -> Result<Vec<TargetInfo>, DomainError> {
+        let (targets, usage) = tokio::try_join!(self.gateway.control.targets(), self.usage())?;
+        Ok(targets.0.iter().map(|(name, target)| usage.info(name, target)).collect())
+    }
+
+    pub(super) async fn target_info(&self, name: &str) -> Result<TargetInfo, AdminError> {
+        let target = self.target(name).await?;
+        Ok(self.usage().await?.info(name, &target))
+    }
+
+    pub(super) async fn create_target(&self, call: &Call) -> Result<TargetInfo, AdminError> {
+        let name = call.need("name")?;
+        Target::check_name(name).map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+        let target = new_target(call.json()?)?;
+        if self.gateway.control.targets().await?.0.contains_key(name) {
+            let text = format!("a target named `{name}` already exists: update it, or choose another name");
+            return Err(AdminError::new(StatusCode::CONFLICT, "TargetAlreadyExists", text));
+        }
+        self.store_target(call, None, target).await
+    }
+
+    pub(super) async fn update_target(&self, call: &Call) -> Result<TargetInfo, AdminError> {
+        let old = self.target(call.need("name")?).await?;
+        let target = changed_target(&old, call.json()?)?;
+        self.store_target(call, Some(&old), target).await
+    }
+
+    async fn store_target(
+        &self,
+        call: &Call,
+        old: Option<&Target>,
+        mut target: Target,
+    ) -> Result<TargetInfo, AdminError> {
+        call.holder.authorize_target(&target)?;
+        let (name, usage) = (call.need("name")?, self.usage().await?);
+        let is_new = |id: &BucketId| old.is_none_or(|old| !old.buckets.contains(id));
+        if let Some(id) = target.buckets.iter().find(|id| is_new(id) && !usage.names.contains_key(id)) {
+            return Err(AdminError::not_found("NoSuchBucket", format!("there is no bucket `{id}`")));
+        }
+        target.buckets.retain(|id| usage.names.contains_key(id));
+        if let Some(old) = old {
+            usage.check_users(call, old, Some(&target))?;
+        }
+        // Creating a client checks the address and the certificates, and sends nothing.
+        match &target.destination {
+            Destination::Webhook(webhook) => drop(self.webhook_client(webhook)?),
+            Destination::Store(store) => drop(self.gateway.overlay.connect(&store.bucket("bucket"))?),
+        }
+        let info = usage.info(name, &target);
+        self.gateway.control.set_target(name, Some(target)).await?;
+        Ok(info)
+    }
+
+    pub(super) async fn delete_target(&self, call: &Call) -> Result<(), AdminError> {
+        let name = call.need("name")?;
+        let target = self.target(name).await?;
+        self.usage().await?.check_users(call, &target, None)?;
+        Ok(self.gateway.control.set_target(name, None).await?)
+    }
+
+    pub(super) async fn test_target(&self, call: &Call) -> Result<TargetTest, AdminError> {
+        let name = call.need("name")?;
+        let request: TestTarget = if call.body.is_empty() { TestTarget::default() } else { call.json()? };
+        match (self.target(name).await?.destination, request.remote_bucket) {
+            (Destination::Webhook(webhook), None) => self.test_webhook(name, &webhook).await,
+            (Destination::Webhook(_), Some(_)) => {
+                Err(AdminError::bad("this target is a webhook, so it has no buckets"))
+            }
+            (Destination::Store(store), Some(bucket)) => {
+                Replication::new(name, &bucket, "", false)
+                    .check()
+                    .map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+                self.test_store(&store, [bucket].into()).await
+            }
+            (Destination::Store(store), None) => {
+                self.test_store(&store, self.remote_buckets(name).await?).await
+            }
+        }
+    }
+
+    fn webhook_client(&self, webhook: &Webhook) -> Result<WebhookClient, AdminError> {
+        WebhookClient::new(self.membership.cluster().env(), webhook)
+            .map_err(|error| AdminError::bad(error.to_string()))
+    }
+
+    async fn test_webhook(&self, name: &str, webhook: &Webhook) -> Result<TargetTest, AdminError> {
+        let text = format!("Test message from Hayloft for the target {name}.");
+        // Consumers of AWS's notifications know `s3:TestEvent`; the others find no records.
+        let json = json!({
+            "Service": "Hayloft", "Event": "s3:TestEvent", "Time": date::iso(self.monitor.now_ms()),
+            "EventName": "s3:TestEvent", "Records": [], "text": text, "content": text,
+        });
+        let client = self.webhook_client(webhook)?;
+        Ok(match client.post(&json, &text).await {
+            Ok(()) => TargetTest { success: true, message: "The webhook accepted a test message.".into() },
+            Err(error) => {
+                TargetTest { success: false, message: format!("The test message was not delivered: {error}") }
+            }
+        })
+    }
+
+    /// The buckets in a target's store that are replicated to.
+    async fn remote_buckets(&self, target: &str) -> Result<BTreeSet<String>, DomainError> {
+        let mut buckets = BTreeSet::new();
+        for user in self.usage().await?.users_of(target) {
+            let setting = self.gateway.control.read_settings(user.id).await?.get::<Replication>()?;
+            buckets.extend(setting.map(|setting| setting.destination().to_owned()));
+        }
+        Ok(buckets)
+    }
+
+    /// Only lists, because a test object could not be removed from a store that keeps versions.
+    async fn test_store(
+        &self,
+        store: &RemoteStore,
+        buckets: BTreeSet<String>,
+    ) -> Result<TargetTest, AdminError> {
+        if buckets.is_empty() {
+            return Err(AdminError::bad(
+                "no bucket is replicated to this store yet: name the remote bucket to test",
+            ));
+        }
+        for bucket in &buckets {
+            let reason =
+                match tokio::time::timeout(STORE_TEST_TIMEOUT, replicate::test(&self.gateway, store, bucket))
+                    .await
+                {
+                    Ok(Ok(())) => continue,
+                    Ok(Err(error)) => error.to_string(),
+                    Err(_) => format!("no answer within {} seconds", STORE_TEST_TIMEOUT.as_secs()),
+                };
+            return Ok(TargetTest {
+                success: false,
+                message: format!("The bucket {bucket} cannot be listed: {reason}"),
+            });
+        }
+        let buckets = Vec::from_iter(buckets).join(", ");
+        Ok(TargetTest {
+            success: true,
+            message: format!("The key can list {buckets}. Writing was not tested."),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_shown_without_its_secrets_and_without_deleted_buckets() {
+        let (kept, deleted) = (BucketId([1; 16]), BucketId([2; 16]));
+        let usage = Usage {
+            names: [(kept, "photos".into())].into(),
+            users: [("t".into(), [kept, deleted].into())].into(),
+        };
+        for settings in [
+            json!({"webhook": "https://a.example/SECRET", "token": "SECRET", "buckets": [kept, deleted]}),
+            json!({"webhook": "https://a.example?SECRET", "buckets": [kept]}),
+            json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "SECRET", "buckets": [kept]}),
+        ] {
+            let info = usage.info("t", &new_target(serde_json::from_value(settings).unwrap()).unwrap());
+            assert!(
+                info.address.starts_with("https://a.example") && !json!(info).to_string().contains("SECRET"),
+                "{info:?}"
+            );
+            assert_eq!((info.buckets.len(), info.used_by.len()), (1, 1));
+        }
+    }
+}
