@@ -13,6 +13,7 @@ const TAB_TITLES = {
   lifecycle: "Lifecycle",
   cors: "CORS",
   website: "Website",
+  feed: "Change feed",
   "": "Settings",
 };
 

@@ -13,7 +13,7 @@ const STATES = {
   off: {
     label: "Not encrypted",
     tone: "warn",
-    text: "Whoever controls a storage node can read the data on it, and the S3 secret keys.",
+    text: "Anyone with access to a storage node's disks can read its data and the S3 secret keys.",
   },
   converting: {
     label: "Converting",

@@ -11,6 +11,7 @@ import { showManual } from "./manual/page.js";
 import { showObjects } from "./objects.js";
 import { showOverview } from "./overview.js";
 import { showSettings } from "./settings.js";
+import { showTargets } from "./targets.js";
 import { showTokens } from "./tokens.js";
 import { showWork } from "./work.js";
 
@@ -32,6 +33,7 @@ export const ROUTES = {
   objects: { title: "Objects", show: showObjects, under: "buckets", forKeys: true, ownsQuery: true },
   settings: { title: "Bucket", show: showSettings, under: "buckets" },
   k2v: { title: "K2V", show: showK2v, icon: "k2v", group: "Data", forKeys: true },
+  targets: { title: "Targets", show: showTargets, icon: "send", group: "Data" },
   keys: { title: "Keys", show: showKeys, icon: "key", group: "Access" },
   tokens: { title: "Tokens", show: showTokens, icon: "token", group: "Access" },
   cluster: { title: "Nodes", show: showCluster, icon: "node", group: "Cluster" },

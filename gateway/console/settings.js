@@ -3,6 +3,7 @@
 import { act, read } from "./api.js";
 import { accessTab } from "./bucket-access.js";
 import { editDocument, policyTab } from "./bucket-documents.js";
+import { feedTab } from "./bucket-feed.js";
 import { bucketHeader, usageText } from "./bucket-frame.js";
 import { Bucket } from "./bucket-model.js";
 import { corsTab, lifecycleTab } from "./bucket-rules.js";
@@ -32,6 +33,8 @@ const ON_OTHER_TABS = [
   "lifecycle",
   "cors",
   "website",
+  "notification",
+  "replication",
 ];
 
 /** @param {Bucket} bucket */
@@ -171,6 +174,7 @@ const TABS = {
   lifecycle: lifecycleTab,
   cors: corsTab,
   website: websiteTab,
+  feed: feedTab,
 };
 
 /** @type {import("./app.js").Page} */

@@ -261,7 +261,7 @@ export function searchBox(label, change) {
  * @property {string} name
  * @property {string} label
  * @property {Content} [hint]
- * @property {string} [type] the type of an `input`, or `area` or `username`
+ * @property {string} [type] the type of an `input`, or `area`, `username` or `secret` (a password that is not the user's own)
  * @property {string} [value]
  * @property {boolean} [checked]
  * @property {string} [placeholder]
@@ -287,8 +287,9 @@ export function input(field) {
   } else if (type === "area") {
     control = h("textarea", { ...common, rows: 10, spellcheck: "false" }, value);
   } else {
-    const autocomplete = { password: "current-password", username: "username" }[type] ?? "off";
-    control = h("input", { ...common, type: type === "username" ? "text" : type, value, checked, autocomplete });
+    const autocomplete = { password: "current-password", secret: "new-password", username: "username" }[type] ?? "off";
+    const inputType = { secret: "password", username: "text" }[type] ?? type;
+    control = h("input", { ...common, type: inputType, value, checked, autocomplete });
     if (type === "datetime-local") control.step = "1";
   }
   const text = h("label", { for: id }, label);

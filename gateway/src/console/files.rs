@@ -14,7 +14,8 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "../../console/":
     "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css" "styles/access.css"
     "styles/buckets.css" "styles/cluster.css" "styles/manual.css" "styles/objects.css" "styles/overview.css"
-    "access.js" "api.js" "app.js" "bucket-access.js" "bucket-documents.js" "bucket-frame.js" "bucket-model.js"
+    "access.js" "api.js" "app.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
+    "bucket-frame.js" "bucket-model.js"
     "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
     "cluster.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
     "health.js" "icons.js" "json.js" "k2v-api.js" "k2v-item.js" "k2v-value.js" "k2v.js" "key.js" "keys.js"
@@ -22,7 +23,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "migration.js" "nodes.js" "object-actions.js"
     "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/summary.js"
     "overview/traffic.js" "pager.js" "policy.js" "preview.js" "progress.js" "routes.js" "rules.js"
-    "settings.js" "sign-in.js" "thumbnails.js" "tokens.js" "ui.js" "upload-sources.js" "upload.js"
+    "settings.js" "sign-in.js" "targets.js" "thumbnails.js" "tokens.js" "ui.js" "upload-sources.js" "upload.js"
     "versions.js" "work.js"
 };
 
@@ -33,6 +34,7 @@ pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "console.md" "contributing.md" "disaster-recovery.md" "encryption.md"
     "getting-started.md" "hardware.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
+    "notifications.md" "replication.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
     "security.md" "tls.md" "troubleshooting.md" "upgrading.md"
 };
