@@ -4,12 +4,14 @@ The operations come from the manual's table, which a unit test keeps equal to th
 are written down here from AWS's documentation, independently of the gateway.
 """
 
+import contextlib
 import datetime
 import re
 import secrets
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from http.client import HTTPConnection
 from typing import Any
 
 import pytest
@@ -108,8 +110,8 @@ CASES = [
         "BucketOwnershipControls", "BucketOwnershipControls", {"OwnershipControls": {}}, "DeleteBucketOwnershipControls"
     ),
     *setting("BucketLogging", "BucketLogging", None),
-    *setting("BucketNotificationConfiguration", "BucketNotification", None),
-    *setting("BucketReplication", "ReplicationConfiguration", None, "DeleteBucketReplication"),
+    *setting("BucketNotificationConfiguration", "BucketNotification", {"NotificationConfiguration": {}}),
+    *setting("BucketReplication", "ReplicationConfiguration", {"ReplicationConfiguration": {}}, "DeleteBucketReplication"),
     Case("GetObject", "GetObject"),
     Case("GetObject", "GetObject", {"PartNumber": 2}),
     Case("GetObject", "GetObject", {"IfMatch": '"other"'}),
@@ -289,6 +291,22 @@ def test_list_buckets(site: Site) -> None:
     assert status(site.anonymous.client().list_buckets) == 403
     for action, wanted in [("s3:ListAllMyBuckets", 200), ("s3:ListBucket", 403)]:
         assert status(site.member.session(rule("Allow", None, action, "*")).client().list_buckets) == wanted
+
+
+def test_listening_needs_its_action_and_the_right_to_list(site: Site) -> None:
+    def listen(prefix: str) -> int:
+        address = site.cluster.s3["endpoints"][0].removeprefix("http://")
+        with contextlib.closing(HTTPConnection(address, timeout=30)) as connection:
+            connection.request("GET", f"/{site.bucket}?events=s3:ObjectCreated:*&prefix={prefix}")
+            return connection.getresponse().status
+
+    listening = rule("Allow", None, "s3:ListenBucketNotification", site.bucket)
+    listing = rule("Allow", None, "s3:ListBucket", site.bucket, StringLike={"s3:prefix": "open/*"})
+    for statements in [[], [listening], [listing]]:
+        site.policy(*statements)
+        assert listen("open/") == 403, statements
+    site.policy(listening, listing)
+    assert (listen("open/"), listen(""), listen("secret/")) == (200, 403, 403)
 
 
 def test_an_archive_holds_what_get_object_gives(site: Site) -> None:

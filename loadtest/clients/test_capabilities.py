@@ -2,6 +2,7 @@
 
 import json
 import pathlib
+import subprocess
 from collections.abc import Iterator
 from typing import Any
 
@@ -9,10 +10,11 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from conftest import BIN, Cluster, has_ended, wait_for
 from console_http import admin
+from feeds import Receiver, add_store, wait_until_delivered
 from machines import hayloft
 from old_stores import client, policy, statement
 from test_import_rights import SECRET, Export
-from test_rolling import programs_of
+from test_rolling import programs_of, replace_all
 
 Json = dict[str, Any]
 OLD_GATEWAY = "runs an earlier release"
@@ -28,6 +30,7 @@ NEW_KEYS = [
     "s3:x-amz-server-side-encryption-aws-kms-key-id",
 ]
 NEW_ACTIONS = ["k2v:ReadItem", "k2v:*", "s3:ListAllMyBuckets", "s3:ListTagsForResource", "s3:TagResource", "s3:Untag*"]
+NEW_ACTIONS += ["s3:ListenBucketNotification"]
 # Fields of a statement that 0.2 cannot read, by the words that the refusal must have.
 NEW: dict[str, Json] = {
     **{key: {"Condition": {"Null": {key: "true"}}} for key in NEW_KEYS},
@@ -123,6 +126,45 @@ def test_an_upgrade_refuses_new_origin_options(mixed: Cluster, tmp_path: pathlib
         assert refused.returncode != 0 and name in refused.stderr and OLD_GATEWAY in refused.stderr, refused.stderr
     mixed.ctl(*attach)
     assert old.get_object(Bucket="target", Key="a")["Body"].read() == b"x"
+
+
+def test_an_upgrade_refuses_the_change_feed(mixed: Cluster, tmp_path: pathlib.Path) -> None:
+    new, old, bucket = mixed.client(0), mixed.client(1), "feed"
+    new.create_bucket(Bucket=bucket)
+    queue = {"QueueArn": "arn:aws:sqs:::hook", "Events": ["s3:ObjectCreated:*"]}
+    rule = {"Status": "Enabled", "Prefix": "", "Destination": {"Bucket": "arn:aws:s3:::copy"}}
+    with pytest.raises(ClientError, match=f"NotImplemented.*event notifications.*{OLD_GATEWAY}"):
+        new.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": [queue]})
+    with pytest.raises(ClientError, match=f"NotImplemented.*replication.*{OLD_GATEWAY}"):
+        new.put_bucket_replication(Bucket=bucket, ReplicationConfiguration={"Role": "offsite", "Rules": [rule]})
+    with pytest.raises(AssertionError, match=OLD_GATEWAY):
+        add_store(mixed, "offsite", mixed, tmp_path, "--all-buckets")
+    for endpoint, says in zip(mixed.s3["endpoints"], [OLD_GATEWAY, "Hayloft 0.3 or later"], strict=True):
+        command = [BIN / "hayloft", "watch", bucket, "--endpoint", endpoint]
+        refused = subprocess.run(command, env=mixed.env(), capture_output=True, text=True, timeout=60)
+        assert refused.returncode == 1 and says in refused.stderr, refused.stderr
+    new.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={})
+    old.put_object(Bucket=bucket, Key="a", Body=b"x")
+
+
+def test_an_upgrade_keeps_a_late_old_gateway_from_writing_without_events(own_cluster: Cluster) -> None:
+    released = programs_of("0.2")
+    own_cluster.options |= {"storage": 1, "zones": 1, "replication": 1}
+    cluster = own_cluster.start(programs=released)
+    replace_all(cluster)
+    wait_for(lambda: upgrade_warning(cluster) == "")
+    new, old = cluster.client(0), cluster.client(1)
+    new.create_bucket(Bucket="announced")
+    with Receiver() as hook:
+        cluster.ctl("target", "add", "hook", "--webhook", hook.url, "--all-buckets")
+        cluster.ctl("bucket", "notify", "announced", "--to", "hook")
+        cluster.replace(cluster.processes("gateway")[1], released)
+        old.put_object(Bucket=cluster.s3["bucket"], Key="no feed", Body=b"x")
+        with pytest.raises(ClientError):
+            old.put_object(Bucket="announced", Key="old", Body=b"x")
+        new.put_object(Bucket="announced", Key="new", Body=b"x")
+        wait_until_delivered(cluster, "announced")
+        assert hook.keys() == {"new"}
 
 
 def test_an_upgrade_lets_an_old_gateway_enforce_a_protected_bucket(mixed: Cluster) -> None:

@@ -191,7 +191,7 @@ def test_bad_xml(cluster, bucket, xml):
 def test_unknown_sub_resources_are_not_implemented(cluster, bucket):
     for method, query in [
         ("DELETE", "accelerate"), ("GET", "analytics"), ("GET", "inventory"), ("PUT", "logging"), ("GET", "metrics"),
-        ("PUT", "notification"), ("PUT", "replication"), ("POST", "requestPayment"),
+        ("DELETE", "notification"), ("POST", "requestPayment"),
         ("POST", "tagging"), ("PUT", "versions"), ("POST", "select"),
     ]:
         path = f"/{bucket}"

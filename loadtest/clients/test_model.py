@@ -28,13 +28,12 @@ GetBucketEncryption PutBucketEncryption DeleteBucketEncryption
 PutBucketVersioning PutObjectTagging GetObjectLockConfiguration PutObjectLockConfiguration
 GetObjectRetention PutObjectRetention GetObjectLegalHold PutObjectLegalHold
 GetBucketLifecycle PutBucketLifecycle GetBucketLifecycleConfiguration PutBucketLifecycleConfiguration DeleteBucketLifecycle
+GetBucketNotification PutBucketNotification GetBucketNotificationConfiguration PutBucketNotificationConfiguration
+GetBucketReplication PutBucketReplication DeleteBucketReplication
 """.split()
 
-# Settings that are never set: reading them and deleting them is answered in S3's words.
-NEVER_SET = """
-GetBucketLogging GetBucketNotification GetBucketNotificationConfiguration
-GetBucketReplication DeleteBucketReplication
-""".split()
+# Settings that are never set: reading them is answered in S3's words.
+NEVER_SET = ["GetBucketLogging"]
 
 # Headers that are honoured, or ask for nothing, wherever the model names them; with such a value.
 ACCEPTED = {
@@ -80,6 +79,8 @@ ACCEPTED = {
     "x-amz-server-side-encryption": "AES256",
     "x-amz-server-side-encryption-bucket-key-enabled": "true",
     "x-amz-server-side-encryption-context": "e30=",
+    # Destinations are not called when a configuration is stored.
+    "x-amz-skip-destination-validation": "true",
     "x-amz-storage-class": "STANDARD",
     "x-amz-tagging": "a=b",
     # There are no transitions.

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from conftest import ROOT, Cluster, wait_for
+from feeds import Receiver
 from jsonschema import Draft202012Validator, ValidationError
 from machines import Machine
 
@@ -146,6 +147,36 @@ def migrate(api: Api, cluster: Cluster) -> None:
     api("ExportObjects", {"bucketId": bucket, "to": store, "dryRun": True})
 
 
+def use_targets(api: Api, cluster: Cluster) -> None:
+    s3 = cluster.client()
+    for name in ("announced", "replica"):
+        s3.create_bucket(Bucket=name)
+    bucket = api("GetBucketInfo", globalAlias="announced")["id"]
+    key = {"accessKeyId": cluster.s3["access_key"], "secretAccessKey": cluster.s3["secret_key"]}
+    store = {"endpoint": cluster.s3["endpoints"][0], "region": cluster.s3["region"], **key}
+    api("CreateTarget", {**store, "allBuckets": True}, name="store")
+    with Receiver() as hook:
+        hook.respond = lambda _: 502
+        api("CreateTarget", {"webhook": hook.url, "buckets": [bucket]}, name="hook")
+        api("UpdateTarget", {"token": "secret", "format": "slack"}, name="hook")
+        assert not api("TestTarget", name="hook")["success"]
+        settings = {
+            "notification": {"QueueConfigurations": [{"QueueArn": "arn:aws:sqs:::hook", "Events": ["s3:ObjectCreated:*"]}]},
+            "replication": {"Role": "store", "Rules": [{"Status": "Enabled", "Destination": {"Bucket": "replica"}}]},
+        }
+        api("UpdateBucket", {"settings": settings}, id=bucket)
+        s3.put_object(Bucket="announced", Key="file", Body=b"text")
+        wait_for(lambda: "lastError" in api("GetBucketFeed", id=bucket)["subscribers"][0])
+        wait_for(lambda: api("VerifyReplica", {"bucketId": bucket, "deep": True})["same"] == 1)
+        api("UpdateBucketFeed", {"keepSecs": 3600, "maxEvents": 1000}, id=bucket)
+        api("ListBucketFeeds")
+        api("ListTargets")
+        api("GetTargetInfo", name="store")
+        api("SkipFeedEvents", {"bucketId": bucket, "target": "hook", "all": True})
+        assert api.attempt("DeleteTarget", name="hook")[0] == 409
+        api("DeleteTarget", name="hook", force="true")
+
+
 def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
     address = cluster.processes("storage")[0]["addr"]
     results = api("ConnectClusterNodes", [address, f"{'f' * 64}@{address}"])
@@ -220,6 +251,7 @@ def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster
     use_tokens_and_keys(api)
     block = use_buckets(api, own_cluster)
     migrate(api, own_cluster)
+    use_targets(api, own_cluster)
     operate_nodes(api, own_cluster, block)
     api("GetClusterHealth")
     own_cluster.stop()

@@ -222,3 +222,10 @@ upload_through_proxy() {
     aws s3api put-object --bucket photos --key 'a//b c+d/../e' --body large --metadata my_key=value
     curl -fsS --path-as-is -H 'X-Forwarded-Host: other' "$(aws s3 presign 's3://photos/a//b c+d/../e')" | cmp - large
 }
+
+# A webhook at http://127.0.0.1:8080/ that appends the body of each request to /run/webhook.
+webhook() {
+    "$PYTHON" -S "$REPOSITORY/loadtest/clients/manual/webhook.py" 8080 /run/webhook >/var/log/webhook.log 2>&1 &
+    disown
+    eventually curl -fsS -d '' http://127.0.0.1:8080/
+}

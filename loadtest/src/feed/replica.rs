@@ -45,16 +45,13 @@ impl Replica {
         Ok(Self { store, settings, s3, secret_file: secret_file.display().to_string() })
     }
 
-    /// The options with which commands name this store.
-    fn options(&self) -> [&str; 8] {
-        let Settings { endpoints, access_key, region, .. } = &self.settings;
-        ["--url", &endpoints[0], "--key", access_key, "--secret-file", &self.secret_file, "--region", region]
-    }
-
     /// Starts to replicate `bucket` here, with deletions.
     pub(super) async fn subscribe(&self, bed: &Testbed, bucket: &str) -> Result<()> {
-        let add = ["target", "add", "offsite", "--bucket", bucket];
-        bed.operator.run(&[add.as_slice(), &self.options()].concat()).await?;
+        let Settings { endpoints, access_key, region, .. } = &self.settings;
+        let add =
+            ["target", "add", "offsite", "--bucket", bucket, "--url", &endpoints[0], "--region", region];
+        let key = ["--key", access_key, "--secret-file", &self.secret_file];
+        bed.operator.run(&[add.as_slice(), &key].concat()).await?;
         bed.operator.run(&["bucket", "replicate", bucket, "--to", "offsite/replica", "--deletes"]).await?;
         Ok(())
     }
@@ -74,29 +71,18 @@ impl Replica {
         )
     }
 
-    /// Ends replication and compares contents with `bucket origin verify --deep`, which must find `objects` equal objects and no others.
-    ///
-    /// An origin fills the bucket with what it lacks, so [`Self::check_listing`] must have passed before.
-    pub(super) async fn verify_deep(&self, bed: &Testbed, bucket: &str, objects: usize) -> Result<()> {
-        bed.operator.run(&["bucket", "replicate", bucket, "--off"]).await?;
-        let set = ["bucket", "origin", "set", bucket, "--from", "replica"];
-        bed.operator.run(&[set.as_slice(), &self.options()].concat()).await?;
-        let found = bed
-            .operator
-            .json_within(&["bucket", "origin", "verify", bucket, "--deep"], VERIFY_TIMEOUT)
-            .await?;
-        let counts = [number(&found, "/same")?, number(&found, "/newer")?, number(&found, "/onlyHere")?];
-        ensure!(
-            counts == [objects as u64, 0, 0],
-            "`verify --deep` should find {objects} equal objects: {found}"
-        );
-        Ok(())
-    }
-
     pub(super) async fn stop(self) -> Result<()> {
         match self.store {
             Store::Minio(daemons) => peer::stop(daemons).await,
             Store::Hayloft(other) => other.finish(true).await,
         }
     }
+}
+
+/// `hayloft bucket verify --deep` must find `objects` equal objects, and no others in the replica.
+pub(super) async fn verify_deep(bed: &Testbed, bucket: &str, objects: usize) -> Result<()> {
+    let found = bed.operator.json_within(&["bucket", "verify", bucket, "--deep"], VERIFY_TIMEOUT).await?;
+    let counts = [number(&found, "/same")?, number(&found, "/extra")?];
+    ensure!(counts == [objects as u64, 0], "`verify --deep` should find {objects} equal objects: {found}");
+    Ok(())
 }

@@ -4,7 +4,7 @@
 use super::faults::kill_in_turn;
 use super::ledger::{Ledger, Outcome};
 use super::receiver::Receiver;
-use super::replica::Replica;
+use super::replica::{Replica, verify_deep};
 use super::setup::{ClusterArgs, create_bucket, notify};
 use super::writers::Writers;
 use crate::testbed::Testbed;
@@ -114,7 +114,7 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
     let (objects, deadline) = (ledger.objects(), env.now() + patience);
     while !is_done(&env, deadline, replica.check_listing(&objects).await).await? {}
     progress(format!("the replica lists the expected {} objects", objects.len()));
-    replica.verify_deep(bed, BUCKET, objects.len()).await?;
+    verify_deep(bed, BUCKET, objects.len()).await?;
     progress("`verify --deep` finds them equal".into());
 
     receiver.take()?.into_iter().for_each(|delivery| ledger.record_event(delivery));

@@ -1,0 +1,16 @@
+"""`webhook.py PORT FILE`: accepts every POST on a loopback port, and appends its body to the file as one line."""
+
+import http.server
+import sys
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        with open(sys.argv[2], "ab") as file:
+            file.write(self.rfile.read(int(self.headers["content-length"])) + b"\n")
+        self.send_response(204)
+        self.end_headers()
+
+
+if __name__ == "__main__":
+    http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -1,0 +1,50 @@
+"""Health alerts: one message when trouble begins and one when it ends, although two gateways see it."""
+
+import os
+import signal
+import time
+from typing import Any
+
+from conftest import Cluster, has_ended, wait_for
+from feeds import Receiver
+
+# A gateway reports trouble that it has seen for 30 s, and checks every 2 s.
+REPORT_SECONDS = 35
+
+
+def restart(cluster: Cluster, process: dict[str, Any]) -> None:
+    """Unlike `Cluster.replace`, this does not wait for all nodes to be up."""
+    os.kill(process["pid"], signal.SIGTERM)
+    wait_for(lambda: has_ended(process["pid"]))
+    cluster.restart(process)
+
+
+def test_a_dead_node_causes_one_alert_and_its_return_another(own_cluster: Cluster) -> None:
+    cluster = own_cluster.start()
+    with Receiver() as program, Receiver() as ntfy, Receiver() as uninvolved:
+        cluster.ctl("target", "add", "program", "--webhook", program.url, "--alerts")
+        cluster.ctl("target", "add", "phone", "--webhook", ntfy.url, "--format", "text", "--alerts")
+        cluster.ctl("target", "add", "thumbnails", "--webhook", uninvolved.url, "--all-buckets")
+        node = cluster.processes("storage")[1]
+        cluster.kill(node)
+        wait_for(lambda: program.accepted and ntfy.accepted, 180)
+        problems = cluster.ctl("status")["health"]["problems"]
+
+        # The stored record, not a gateway's memory, must prevent a repeat.
+        for gateway in cluster.processes("gateway"):
+            restart(cluster, gateway)
+        wait_for(lambda: cluster.ctl("status", check=False).returncode == 0)
+        time.sleep(REPORT_SECONDS)
+        cluster.restart(node)
+        wait_for(lambda: program.accepted[-1].json()["severity"] == "resolved" and len(ntfy.accepted) > 1, 240)
+        # The other gateway would send its duplicate at about the same time.
+        time.sleep(5)
+
+    began, ended = (request.json() for request in program.accepted)
+    assert (began["EventName"], began["severity"], began["status"]) == ("hayloft:Alert", "problem", "degraded")
+    assert len(began["began"]) == len(problems) > 0 and began["ended"] == []
+    assert (ended["status"], ended["began"], ended["ended"], ended["ongoing"]) == ("healthy", [], began["began"], [])
+    assert [request.headers["title"] for request in ntfy.accepted] == [began["title"], ended["title"]]
+    assert [request.headers["priority"] for request in ntfy.accepted] == ["high", "default"]
+    assert ntfy.accepted[0].body.decode().startswith(began["title"])
+    assert uninvolved.accepted == []
