@@ -45,12 +45,16 @@ impl FeedReaders {
         (opened, after): (Cursor, Cursor),
         filter: Arc<EventFilter>,
     ) -> BoxStream<'static, Batch> {
+        let shared = self.join(feed, shard, opened);
+        let rewind = shared.recent.borrow().rewind.clone();
         let follower = Follower {
             feed: feed.clone(),
             shard,
             cursor: after,
             filter,
-            shared: self.join(feed, shard, opened),
+            shared,
+            rewind,
+            is_ahead: after > opened,
             kept: None,
             kept_batches: self.kept_batches.clone(),
         };
@@ -64,7 +68,7 @@ impl FeedReaders {
             return shared;
         }
         all.retain(|_, shared| shared.strong_count() > 0);
-        let recent = watch::Sender::new(Recent { start: opened, batches: VecDeque::new() });
+        let recent = watch::Sender::new(Recent::new(opened));
         let (mut reader, publisher) = (feed.reader(shard, opened), recent.clone());
         let task = self.env.spawn("feed reader", async move {
             loop {
@@ -106,6 +110,8 @@ impl Drop for SharedReader {
 struct Recent {
     start: Cursor,
     batches: VecDeque<Arc<Batch>>,
+    /// The last gap that moved the cursor back, as happens when the nodes are restored from a snapshot. It concerns all listeners.
+    rewind: Option<Arc<Batch>>,
 }
 
 enum Lookup {
@@ -117,7 +123,19 @@ enum Lookup {
 }
 
 impl Recent {
+    fn new(start: Cursor) -> Self {
+        Self { start, batches: VecDeque::new(), rewind: None }
+    }
+
+    fn end(&self) -> Cursor {
+        self.batches.back().map_or(self.start, |batch| batch.cursor)
+    }
+
     fn push(&mut self, batch: Batch) {
+        if batch.cursor <= self.end() {
+            *self = Self { start: batch.cursor, batches: VecDeque::new(), rewind: Some(Arc::new(batch)) };
+            return;
+        }
         let mut events =
             batch.events.len() + self.batches.iter().map(|kept| kept.events.len()).sum::<usize>();
         while (events > RECENT_EVENTS || self.batches.len() >= RECENT_BATCHES)
@@ -130,8 +148,7 @@ impl Recent {
     }
 
     fn after(&self, cursor: Cursor) -> Lookup {
-        let end = self.batches.back().map_or(self.start, |batch| batch.cursor);
-        if cursor < self.start || cursor.generation != end.generation {
+        if cursor < self.start || cursor.generation != self.end().generation {
             return Lookup::Elsewhere;
         }
         let batch = self.batches.iter().find(|batch| batch.cursor > cursor);
@@ -146,6 +163,10 @@ struct Follower {
     cursor: Cursor,
     filter: Arc<EventFilter>,
     shared: Arc<SharedReader>,
+    /// The last [`Recent::rewind`] that the listener knows of.
+    rewind: Option<Arc<Batch>>,
+    /// The client's cursor lies beyond the end of the feed. A reader of its own reports that as a gap.
+    is_ahead: bool,
     /// A batch of the listener's own reader that is not finished.
     kept: Option<(Batch, OwnedSemaphorePermit)>,
     kept_batches: Arc<Semaphore>,
@@ -166,10 +187,20 @@ impl Follower {
         piece
     }
 
-    async fn next_shared(&self) -> Option<Arc<Batch>> {
+    async fn next_shared(&mut self) -> Option<Arc<Batch>> {
+        if std::mem::take(&mut self.is_ahead) {
+            return None;
+        }
         let mut recent = self.shared.recent.subscribe();
         loop {
-            let lookup = recent.borrow_and_update().after(self.cursor);
+            let (lookup, rewind) = {
+                let recent = recent.borrow_and_update();
+                (recent.after(self.cursor), recent.rewind.clone())
+            };
+            if rewind != self.rewind {
+                self.rewind.clone_from(&rewind);
+                return rewind;
+            }
             match lookup {
                 Lookup::Found(batch) => return Some(batch),
                 Lookup::NotYet => recent.changed().await.ok()?,
@@ -188,8 +219,11 @@ impl Follower {
 /// The first of the selected events of `batch` that follow the cursor `after`, with the gap if `after` has not passed it.
 fn piece_of(batch: &Batch, after: Cursor, filter: &EventFilter) -> Batch {
     let is_new = |date: u64| after.generation != batch.cursor.generation || date > after.date;
-    let mut piece =
-        Batch { gap: batch.gap.filter(|gap| is_new(gap.to)), events: Vec::new(), cursor: batch.cursor };
+    let mut piece = Batch {
+        gap: batch.gap.filter(|gap| batch.events.is_empty() || is_new(gap.to)),
+        events: Vec::new(),
+        cursor: batch.cursor,
+    };
     for event in batch.events.iter().filter(|event| is_new(event.date) && filter.select(event).is_some()) {
         if piece.events.len() >= PIECE_EVENTS
             && piece.events.last().is_some_and(|last| last.date < event.date)
@@ -258,8 +292,18 @@ mod tests {
     }
 
     #[test]
+    fn a_gap_that_moves_the_cursor_back_is_reported_to_a_listener_that_is_ahead() {
+        let mut recent = Recent::new(at(0));
+        recent.push(batch([90], 100));
+        let rewind = Batch { gap: Some(Gap { from: 100, to: 100 }), ..batch([], 50) };
+        recent.push(rewind.clone());
+        assert_eq!((recent.rewind.as_deref(), recent.end()), (Some(&rewind), at(50)));
+        assert_eq!(piece_of(&rewind, at(100), &EventFilter::default()), rewind);
+    }
+
+    #[test]
     fn a_cursor_before_the_kept_batches_needs_its_own_reader() {
-        let mut recent = Recent { start: at(0), batches: VecDeque::new() };
+        let mut recent = Recent::new(at(0));
         assert!(matches!(recent.after(at(0)), Lookup::NotYet));
         for end in [1000, 2000, 3000] {
             recent.push(batch(end - 999..=end, end));
