@@ -71,6 +71,7 @@ capabilities! {
         "origins with a session token, virtual-host style or CA certificates";
     Roster since Release(0, 3), AllMembers, "membership by machine key (`hayloft init --existing`)";
     ServerSideEncryption since Release(0, 3), AllMembers, "encryption with customer-provided keys (SSE-C)";
+    ChangeFeed since Release(0, 3), AllMembers, "change feeds (notifications, `hayloft watch` and replication)";
 }
 
 /// One use of a capability.

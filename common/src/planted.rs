@@ -48,6 +48,22 @@ pub enum PlantedBug {
     BlockKeyReused,
     /// A gateway retires the old keys without sealing all rows again.
     RetireEarly,
+    /// A gateway acknowledges a write whose event arrived below the seal.
+    LateCounts,
+    /// A node loses the seals of its feeds when it restarts.
+    SealNotDurable,
+    /// During a layout change, a reader seals only the replica set that it reads from.
+    SealOldSetOnly,
+    /// A gateway lets nodes drop events without first marking them as trimmed.
+    DropBeforeGone,
+    /// A gateway sends no event if an earlier attempt of a write turns out to have taken effect.
+    EarlierTryNoEvent,
+    /// A gateway does not withdraw the events of attempts that took no effect.
+    NotWithdrawn,
+    /// A gateway advances a webhook's cursor before it has delivered the events.
+    CursorBeforeDelivery,
+    /// Replication does not read an object again after sending it.
+    NoSecondRead,
 }
 
 /// A set of planted bugs. The default is empty.

@@ -5,8 +5,8 @@ use hayloft_common::k2v::Marker;
 use hayloft_common::layout::{ActiveLayout, Holdings, Layout, LayoutRegister, StagedChanges};
 use hayloft_common::sample::Golden;
 use hayloft_common::schema::{
-    AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow, ObjectDetail,
-    ObjectRow, PartRow, SettingsRow, UploadRow,
+    AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FeedRow, FloorRow, K2vItemRow, KeyRow, ManifestRow,
+    ObjectDetail, ObjectRow, PartRow, SettingsRow, UploadRow,
 };
 
 #[test]
@@ -25,6 +25,7 @@ fn rows_and_records_keep_their_form() {
     golden.check_stored::<FloorRow>();
     golden.check_stored::<SettingsRow>();
     golden.check_stored::<AdminTokenRow>();
+    golden.check_stored::<FeedRow>();
     golden.check_stored::<Acceptor>();
     golden.check_stored::<Marker>();
     golden.check_stored::<Layout>();

@@ -5,9 +5,10 @@
 
 use crate::acme::Acme;
 use crate::admin::health::{Monitor, set_gauges};
-use crate::admin::{Access, Admin, Announcer, Domains};
+use crate::admin::{Access, Admin, Alerts, Announcer, Domains};
 use crate::auth::{AuthConfig, PublicUrl};
 use crate::console::{BesideAdmin, Console, Setup};
+use crate::delivery::{self, Delivery};
 use crate::domain::Gateway;
 use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
@@ -19,7 +20,7 @@ use crate::limits::DomainConfig;
 use crate::migration::fill;
 use crate::reseal::Resealer;
 use crate::s3::unknown::Unknown;
-use crate::s3::{S3Api, S3Config};
+use crate::s3::{Polls, S3Api, S3Config};
 use crate::s3_client::S3Connector;
 use crate::store::cluster::ClusterStore;
 use crate::sts::WithSts;
@@ -247,19 +248,15 @@ pub async fn run(
     if !secure {
         warn_of_plain_http(config);
     }
-    let setup = s3_config(config, IgnoredMetrics::new(&metrics)?);
+    let setup =
+        s3_config(config, IgnoredMetrics::new(&metrics)?, Polls::new(core.env.clone(), ports.stop.clone()));
     let auth = setup.auth.clone();
     let s3 = S3Api::new(core.gateway.clone(), core.env.clone(), setup.clone());
     let s3 = WithSts::new(s3, core.gateway.clone(), core.env.clone(), &auth);
-    let answered = answered(&core.traffic);
-    env.spawn("lifecycle", lifecycle::watch(Arc::downgrade(&core.gateway), core.env.clone(), answered));
-    core.gateway.overlay.set_connector(Arc::new(S3Connector::new(core.env.clone())));
-    env.spawn(
-        "fill buckets",
-        fill::watch(Arc::downgrade(&core.gateway), core.env.clone(), instance_name(config)),
-    );
-    env.spawn("events", Gateway::keep_events(Arc::downgrade(&core.gateway)));
-    operator_ports(config, &core, &ports, tls.clone(), setup, newest).await?;
+    let monitor =
+        Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));
+    let delivery = start_background_work(config, &core, &ports, monitor.clone());
+    operator_ports(config, &core, &ports, tls.clone(), setup, monitor, newest).await?;
     tokio::pin!(stop);
     tokio::select! {
         biased;
@@ -283,7 +280,8 @@ pub async fn run(
         let addr = ports.open("web", addr, tls.clone(), Arc::new(web), 0).await?;
         tracing::info!(addr, tls = secure, "website port is open");
     }
-    let s3_addr = ports.open("s3", &config.s3_api.api_bind_addr, tls, Arc::new(s3), 0).await?;
+    let s3_addr =
+        ports.open("s3", &config.s3_api.api_bind_addr, tls, Arc::new(s3), config.k2v_api.max_polls).await?;
     tracing::info!(node = %identity.id(), addr = s3_addr, tls = secure, "gateway is up");
     if let Some(acme) = acme {
         env.spawn("acme", acme.run(ports.stop.clone()));
@@ -302,8 +300,30 @@ pub async fn run(
     service::stopping();
     ports.stop.cancel();
     ports.running.close();
-    ports.running.wait().await;
+    tokio::join!(ports.running.wait(), delivery.stop());
     Ok(())
+}
+
+/// Starts lifecycle rules, migrations, the event log, health alerts, notifications and replication.
+fn start_background_work(
+    config: &GatewayConfig,
+    core: &Core,
+    ports: &Ports,
+    monitor: Arc<Monitor>,
+) -> Delivery {
+    let (env, gateway) = (&core.env, || Arc::downgrade(&core.gateway));
+    env.spawn("lifecycle", lifecycle::watch(gateway(), env.clone(), answered(&core.traffic)));
+    core.gateway.overlay.set_connector(Arc::new(S3Connector::new(env.clone())));
+    env.spawn("fill buckets", fill::watch(gateway(), env.clone(), instance_name(config)));
+    env.spawn("events", Gateway::keep_events(gateway()));
+    let (alerts, stop) =
+        (Alerts::new(env.clone(), core.gateway.clone(), monitor, instance_name(config)), ports.stop.clone());
+    env.spawn("health alerts", async move {
+        stop.run_until_cancelled(alerts.run()).await;
+    });
+    let options =
+        delivery::Options { region: config.s3_api.s3_region.clone(), ..delivery::Options::default() };
+    delivery::start(&core.gateway, env, options)
 }
 
 fn trust(config: &GatewayConfig, identity: &Identity, env: &Env) -> anyhow::Result<Arc<Trust>> {
@@ -328,6 +348,7 @@ async fn operator_ports(
     ports: &Ports,
     tls: Option<Arc<Tls>>,
     s3: S3Config,
+    monitor: Arc<Monitor>,
     mut newest: watch::Receiver<Arc<GatewayConfig>>,
 ) -> anyhow::Result<()> {
     let (admin_addr, console_addr) = (&config.admin.api_bind_addr, &config.console.bind_addr);
@@ -335,7 +356,7 @@ async fn operator_ports(
         return Ok(());
     }
     let env = &ports.env;
-    let admin = Arc::new(admin(config, core, ports, tls.clone()));
+    let admin = Arc::new(admin(config, core, ports, tls.clone(), monitor));
     env.spawn("health of the nodes", admin.clone().watch_nodes());
     sample_cluster(&ports.metrics, &admin, config)?;
     let console = Arc::new(Console::new(Setup {
@@ -397,7 +418,7 @@ async fn ready_to_serve(core: &Core) {
     }
 }
 
-fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics) -> S3Config {
+fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics, polls: Arc<Polls>) -> S3Config {
     let s3 = &config.s3_api;
     let auth = AuthConfig {
         version_2: s3.signature_version_2,
@@ -405,7 +426,12 @@ fn s3_config(config: &GatewayConfig, ignored: IgnoredMetrics) -> S3Config {
         public: s3.public_url.as_deref().and_then(PublicUrl::parse),
         ..AuthConfig::new("s3", &s3.s3_region)
     };
-    S3Config { auth, root_domain: s3.root_domain.clone(), unknown: Unknown::new(s3.unknown, Some(ignored)) }
+    S3Config {
+        auth,
+        root_domain: s3.root_domain.clone(),
+        unknown: Unknown::new(s3.unknown, Some(ignored)),
+        polls,
+    }
 }
 
 fn k2v(config: &GatewayConfig, core: &Core, stop: &CancellationToken) -> K2vApi {
@@ -427,7 +453,13 @@ async fn load_tls(
     Ok(Some(tls))
 }
 
-fn admin(config: &GatewayConfig, core: &Core, ports: &Ports, tls: Option<Arc<Tls>>) -> Admin {
+fn admin(
+    config: &GatewayConfig,
+    core: &Core,
+    ports: &Ports,
+    tls: Option<Arc<Tls>>,
+    monitor: Arc<Monitor>,
+) -> Admin {
     Admin {
         gateway: core.gateway.clone(),
         membership: core.membership.clone(),
@@ -436,12 +468,7 @@ fn admin(config: &GatewayConfig, core: &Core, ports: &Ports, tls: Option<Arc<Tls
         announcer: ports.announcer.clone(),
         region: config.s3_api.s3_region.clone(),
         access: ArcSwap::from_pointee((&config.admin).into()),
-        monitor: Monitor::new(
-            core.membership.clone(),
-            core.gateway.clone(),
-            tls.clone(),
-            Some(core.resealer.clone()),
-        ),
+        monitor,
         tls,
         domains: Domains { s3: config.s3_api.root_domain.clone(), web: config.s3_web.root_domain.clone() },
     }

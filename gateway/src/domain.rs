@@ -14,10 +14,15 @@ pub(crate) use crate::blocks::digest::{combines, digest};
 pub use crate::control::Control;
 pub use crate::control::encryption::NotEncrypted;
 pub(crate) use crate::control::lease::{Lease, LeaseRecord};
+pub use crate::control::subscribers::SubscriberKind;
 pub use crate::control::tokens::TokenChange;
 pub use crate::control::types::*;
 pub use crate::error::DomainError;
 pub use crate::events::Events;
+pub use crate::feed::{
+    Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, LEASE_RENEWAL, LEASE_TTL,
+    MAX_LEASE_STATUS, Reader, Retention, Shard, Trimmed, caused_by,
+};
 pub use crate::items::Items;
 pub use crate::items::answer::Claimed;
 pub use crate::items::error::ItemError;
@@ -28,6 +33,7 @@ pub use crate::objects::get::OpenObject;
 pub use crate::objects::parts::USUAL_CHECKSUM;
 pub use crate::objects::purge::PurgedVersion;
 pub use crate::objects::types::*;
+pub use crate::objects::wait::ObjectWatch;
 pub use crate::overlay::remote::{
     Connector, Content, Download, ObjectPermission, RemoteAcl, RemoteBucket, RemoteHead, RemoteVersion,
     Upload, VersionMarker,
@@ -55,6 +61,7 @@ pub struct Gateway {
     pub overlay: Overlay,
     pub items: Arc<Items>,
     pub events: Events,
+    pub feed: Arc<Feed>,
     memory: Arc<Memory>,
 }
 
@@ -90,12 +97,13 @@ impl Gateway {
         let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
         let events = Events::new(env.clone());
         let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
+        let feed = rows.feed.clone();
         let control = Control::new(rows.clone(), &config);
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
         let overlay = Overlay::new(env, objects.clone(), control.clone(), items.clone());
-        Arc::new(Self { control, objects, overlay, items, events, memory })
+        Arc::new(Self { control, objects, overlay, items, events, feed, memory })
     }
 
     /// Writes events down as they come, for as long as the gateway is there.

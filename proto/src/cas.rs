@@ -6,7 +6,7 @@
 //! let mut found = operation.prepare().await?;               // one round trip; may overlap the upload of the data
 //! while found == StepOutcome::Row {
 //!     found = if holds(operation.row()) {
-//!         operation.write(rows(operation.stamp())).await?   // one round trip
+//!         operation.write(rows, events).await?              // one round trip
 //!     } else {
 //!         operation.fail().await?                           // one round trip at most
 //!     };
@@ -30,6 +30,7 @@ use crate::calls::{self, Call};
 use crate::cluster::Cluster;
 use crate::error::RpcError;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves, Verdict};
+use crate::feed::Receipt;
 use crate::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
 use crate::message::table::{ReadRow, RowBytes, WriteMode, WriteRows, WriteRowsReply};
 use bytes::Bytes;
@@ -41,6 +42,7 @@ use hayloft_common::cas::{
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Tracker};
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{ObjectRow, place_of};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::{CONDITIONAL_STEP, PROMISE_MAX_AGE};
@@ -122,6 +124,7 @@ pub struct Operation {
     prepared_at: Duration,
     prepared_ms: u64,
     companion_rows: CompanionRows,
+    receipt: Option<Receipt>,
     pauses: u32,
     /// The attempts in this step that ended in a layout change or without a quorum.
     rounds: usize,
@@ -150,6 +153,7 @@ impl Operation {
                 tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())),
             ),
             proposer: Proposer::new(tried.and_then(|tried| tried.what.into_iter().next())),
+            receipt: None,
             epoch: 0,
             nodes: Vec::new(),
             prepared_at: Duration::ZERO,
@@ -203,6 +207,11 @@ impl Operation {
         self.proposer.was_tried()
     }
 
+    /// The receipt of the accept that ended the operation, if one did. Its ballot is [`Operation::stamp`].
+    pub fn receipt(&self) -> Option<Receipt> {
+        self.receipt
+    }
+
     /// Runs the prepare phase, which reads the current row. One round trip.
     pub async fn prepare(&mut self) -> Result<StepOutcome, CasError> {
         self.begin();
@@ -213,7 +222,11 @@ impl Operation {
     ///
     /// The first row is the target and must be stamped with [`Operation::stamp`]. The others are companion rows in the same partition,
     /// which replicas merge. Returns [`StepOutcome::Row`] if another write intervened.
-    pub async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, CasError> {
+    pub async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, CasError> {
         self.begin();
         let first = rows.first().map(|row| CasRow::decode(row.table, &row.bytes));
         match first {
@@ -229,7 +242,7 @@ impl Operation {
         let next = match next {
             Next::Accept(_) => {
                 let rows = self.companion_rows.write(self.stamp(), rows);
-                self.accept(rows).await?
+                self.accept(rows, events).await?
             }
             other => other,
         };
@@ -293,7 +306,7 @@ impl Operation {
                     self.pause().await?;
                     Next::Again
                 }
-                Next::Accept(Accept::Same) if self.cluster.skips_write_back() => {
+                Next::Accept(Accept::Same) if self.cluster.has_bug(PlantedBug::SkipWriteBack) => {
                     self.release();
                     return Ok(StepOutcome::Over(End::Failed));
                 }
@@ -301,7 +314,7 @@ impl Operation {
                     let (stamp, was_tried) = (self.stamp(), self.was_tried());
                     let rows = self.row().map(|row| self.companion_rows.stay(row, what, stamp, was_tried));
                     let rows = rows.ok_or_else(|| self.failed(Why::Row("no row was supplied".into())))?;
-                    self.accept(rows).await?
+                    self.accept(rows, Vec::new()).await?
                 }
                 // `ask` and `accept` handle both cases themselves, for as long as replies arrive.
                 Next::Wait | Next::NoQuorum => return Err(self.failed(Why::Contended)),
@@ -378,7 +391,7 @@ impl Operation {
             return Ok(());
         }
         self.proposer.use_ballot();
-        let write = WriteRows { mode: WriteMode::Merge, rows };
+        let write = WriteRows::new(WriteMode::Merge, rows);
         let accept = |_: &WriteRowsReply| Verdict::Accept;
         let place = place_of(&self.read.partition_key);
         let written = fanout::write(&self.cluster, place, write, Bytes::new(), accept).await;
@@ -386,10 +399,11 @@ impl Operation {
     }
 
     /// Runs the accept phase.
-    async fn accept(&mut self, rows: Vec<RowBytes>) -> Result<Next, CasError> {
+    async fn accept(&mut self, rows: Vec<RowBytes>, events: Vec<RowBytes>) -> Result<Next, CasError> {
         let ballot = self.proposer.ballot();
         let (base, lineage) = self.proposer.accept();
-        let message = Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows });
+        let message = Arc::new(AcceptRow { ballot, base, lineage: lineage.clone(), rows, events });
+        let mut receipt = Receipt::default();
         let mut calls: FuturesUnordered<Call<_>> = self.calls(&message);
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
         let (mut next, mut wait_for_all) = (Next::Wait, true);
@@ -402,12 +416,17 @@ impl Operation {
             };
             next = match result {
                 Ok((reply, _)) => {
+                    let (reply, marks) = reply.split();
                     wait_for_all &= reply == cas::AcceptReply::Accepted;
+                    if let Some(marks) = marks {
+                        receipt.add(marks);
+                    }
                     self.proposer.on_accept(node, ballot, reply)
                 }
                 Err(error) => self.note(node, error, &mut moves, &mut errors).await,
             };
         }
+        self.receipt = matches!(next, Next::Over(_)).then_some(receipt);
         fanout::finish_in_background(&self.cluster, calls, Vec::new(), 0, None);
         Ok(self.after(next, &moves, errors).await?.unwrap_or(Next::Again))
     }
@@ -527,7 +546,7 @@ pub async fn compare_and_set(
         found = match found {
             StepOutcome::Over(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
             StepOutcome::Row if judge(operation.row()) == Condition::Holds => {
-                operation.write(make(operation.stamp())).await?
+                operation.write(make(operation.stamp()), Vec::new()).await?
             }
             StepOutcome::Row => operation.fail().await?,
         };

@@ -20,7 +20,7 @@ use crate::trace;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::capability::{Capability, UpgradeRequired};
+use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
 use hayloft_common::codec;
 use hayloft_common::crypt::{KeyState, Keys, Rejection};
 use hayloft_common::env::Env;
@@ -140,8 +140,8 @@ impl Cluster {
         let _ = self.planted.set(bugs);
     }
 
-    pub(crate) fn skips_write_back(&self) -> bool {
-        self.planted.get().is_some_and(|bugs| bugs.has(PlantedBug::SkipWriteBack))
+    pub(crate) fn has_bug(&self, bug: PlantedBug) -> bool {
+        self.planted.get().is_some_and(|bugs| bugs.has(bug))
     }
 
     pub fn env(&self) -> &Env {
@@ -180,7 +180,9 @@ impl Cluster {
 
     /// Whether messages to storage nodes may name this table.
     pub fn all_know(&self, table: TableId) -> bool {
-        table.capability().is_none_or(|capability| self.require(capability).is_ok())
+        let refusal = table.capability().and_then(|capability| self.require(capability).err());
+        let is_gateway = |member: &OldMember| matches!(member, OldMember::Gateway { .. });
+        refusal.is_none_or(|refusal| refusal.members.iter().all(is_gateway))
     }
 
     pub fn consistency_mode(&self) -> ConsistencyMode {

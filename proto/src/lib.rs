@@ -27,6 +27,7 @@ mod connections;
 mod counted;
 pub mod error;
 pub mod fanout;
+pub mod feed;
 pub mod frame;
 #[cfg(feature = "testing")]
 pub mod fuzzing;

@@ -56,6 +56,11 @@ impl Releases {
         self.0.lock().connected.remove(&connection);
     }
 
+    /// Whether this gateway is connected to this storage node with an older protocol.
+    pub fn is_old_gateway(&self, id: NodeId) -> bool {
+        self.0.lock().connected.values().any(|gateway| gateway.id == id)
+    }
+
     /// The old gateways that are connected to this storage node, each once.
     pub(crate) fn connected_gateways(&self) -> Vec<OldGateway> {
         let state = self.0.lock();

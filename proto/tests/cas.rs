@@ -117,7 +117,7 @@ impl Handler for Node {
             Ok(match call.method {
                 PrepareRow::METHOD => encode(&state.prepare(&read(&call, state)?)),
                 AcceptRow::METHOD => {
-                    let AcceptRow { ballot, base, lineage, rows } = read(&call, state)?;
+                    let AcceptRow { ballot, base, lineage, rows, .. } = read(&call, state)?;
                     let reply = state.acceptor.accept(ballot, base, &lineage, state.row_stamp());
                     if reply == hayloft_common::cas::AcceptReply::Accepted {
                         state.store(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap());
@@ -125,10 +125,10 @@ impl Handler for Node {
                     encode(&reply)
                 }
                 WriteRows::METHOD => {
-                    let WriteRows { mode, rows } = read(&call, state)?;
+                    let WriteRows { mode, rows, .. } = read(&call, state)?;
                     assert_eq!(mode, WriteMode::Put);
                     let outcomes = rows.iter().map(|row| state.put(row)).collect();
-                    encode(&WriteRowsReply { outcomes })
+                    encode(&WriteRowsReply { outcomes, feed: hayloft_common::schema::feed::Marks::default() })
                 }
                 ReleasePromises::METHOD => {
                     let ReleasePromises { ballots, .. } = decode_request(&call.head)?.message;
@@ -281,12 +281,19 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
         node.with(|state| state.layout = Some(layouts().1));
     }
     let rows = |stamp| vec![bytes(&alias("name", stamp, 1))];
-    assert_eq!(operation.write(rows(first)).await.unwrap(), StepOutcome::Row, "it has to be judged again");
+    assert_eq!(
+        operation.write(rows(first), Vec::new()).await.unwrap(),
+        StepOutcome::Row,
+        "it has to be judged again"
+    );
     // Whoever was not heard of any more may have taken it.
     assert!(operation.stamp() > first && operation.was_tried());
     assert!(world.holders(&alias("name", first, 1)).is_empty());
     let second = operation.stamp();
-    assert_eq!(operation.write(rows(second)).await.unwrap(), StepOutcome::Over(End::Written(second)));
+    assert_eq!(
+        operation.write(rows(second), Vec::new()).await.unwrap(),
+        StepOutcome::Over(End::Written(second))
+    );
     world.until(|world| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
 
@@ -298,7 +305,8 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
     world.until(|world| world.nodes[..3].iter().all(|n| n.calls(PrepareRow::METHOD) == 1)).await;
     let place = Hash::of(&ask("name").partition_key);
     let low = Stamp { micros: 5, writer: 2 };
-    let put = |stamp| cas::put(&world.cluster, place, stamp, vec![bytes(&alias("name", stamp, 7))]);
+    let put =
+        |stamp| cas::put(&world.cluster, place, stamp, vec![bytes(&alias("name", stamp, 7))], Vec::new());
     let told = put(low).await.unwrap();
     assert!(matches!(told, Put::Outdated { newest, tried: None } if newest == operation.stamp()), "{told:?}");
     // One node forgot: it takes the row, and may have shown it.
@@ -321,7 +329,7 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
         node.with(|state| state.outdated = Some("old"));
     }
     let place = Hash::of(&ask("new").partition_key);
-    let told = cas::put(&world.cluster, place, stamp, rows()).await.unwrap();
+    let told = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
     let Put::Outdated { tried: Some(tried), .. } = told else { panic!("{told:?}") };
     // These nodes hold one row only: it is the first that was taken.
     assert_eq!(world.holders(&alias("new", stamp, 1)), [1, 2, 3]);
@@ -334,6 +342,6 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));
     }
-    let told = cas::put(&world.cluster, place, stamp, rows()).await.unwrap();
+    let told = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
     assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
 }

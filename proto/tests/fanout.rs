@@ -147,7 +147,10 @@ impl Handler for Node {
             }
         }
         let reply = if write {
-            encode(&WriteRowsReply { outcomes: vec![outcome] })
+            encode(&WriteRowsReply {
+                outcomes: vec![outcome],
+                feed: hayloft_common::schema::feed::Marks::default(),
+            })
         } else {
             encode(&ReadRowReply { row: None })
         };
@@ -207,7 +210,7 @@ fn judge(reply: &WriteRowsReply) -> Verdict {
 }
 
 async fn write(cluster: &Arc<Cluster>) -> Result<usize, FanoutError<WriteRowsReply>> {
-    let message = WriteRows { mode: WriteMode::Put, rows: Vec::new() };
+    let message = WriteRows::new(WriteMode::Put, Vec::new());
     let done = fanout::write(cluster, Hash([0; 32]), message, Bytes::new(), judge).await;
     done.map(|replies| replies.len())
 }
@@ -270,7 +273,7 @@ async fn only_so_much_is_on_its_way_to_a_slow_node_and_of_the_rest_it_is_told() 
     let late = Arc::new(LateCalls::new(2500));
     let reference = RowBytes { table: TableId::BlockRef, bytes: vec![1] };
     for n in 1..=5 {
-        let message = WriteRows { mode: WriteMode::Put, rows: Vec::new() };
+        let message = WriteRows::new(WriteMode::Put, Vec::new());
         let (body, late) = (Bytes::from(vec![0; 1000]), Some((&late, &reference)));
         soon(fanout::write_bounded(&cluster, Hash([0; 32]), message, body, judge, late)).await.unwrap();
         tokio::time::sleep(Duration::from_millis(1)).await;

@@ -2,7 +2,7 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, k2v, membership, operate, reseal, sync, table,
+    Message, block, bridge, cas, decode, encode, feed, k2v, membership, operate, reseal, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -37,6 +37,10 @@ fn messages_and_replies_keep_their_form() {
         cas::AcceptRow,
         cas::ReleasePromises,
         cas::ReadPromises,
+        feed::ReadEvents,
+        feed::CountEvents,
+        feed::AwaitChange,
+        feed::UseLease,
         k2v::InsertK2v,
         k2v::ReadK2vItems,
         k2v::ReadK2vRange,

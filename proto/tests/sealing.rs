@@ -70,7 +70,7 @@ impl Node {
         }
         let outcomes = vec![RowOutcome::Written; write.rows.len()];
         self.hold(write.rows.into_iter().map(|row| row.bytes).collect());
-        Ok(WriteRowsReply { outcomes })
+        Ok(WriteRowsReply { outcomes, feed: hayloft_common::schema::feed::Marks::default() })
     }
 }
 
@@ -215,10 +215,7 @@ fn request_for<R: Row>(row: &R) -> ReadRow {
 }
 
 fn write_of(row: &KeyRow) -> WriteRows {
-    WriteRows {
-        mode: WriteMode::Merge,
-        rows: vec![RowBytes { table: TableId::Key, bytes: codec::encode(row) }],
-    }
+    WriteRows::new(WriteMode::Merge, vec![RowBytes { table: TableId::Key, bytes: codec::encode(row) }])
 }
 
 async fn call<M: Message>(cluster: &Cluster, node: &Node, request: M) -> Result<M::Reply, RpcError> {

@@ -23,6 +23,7 @@ use crate::workers::disks::metadata_compaction::MetadataCompaction;
 use crate::workers::disks::rebalance::Rebalance;
 use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot};
 use crate::workers::gc::check_references::CheckRefs;
+use crate::workers::gc::drop_events::DropEvents;
 use crate::workers::gc::drop_versions::DropVersions;
 use crate::workers::gc::promises::Promises;
 use crate::workers::gc::tombstones::Tombstones;
@@ -145,6 +146,9 @@ pub async fn start_wrapped(
     if parts.planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(&*engine)?;
     }
+    if parts.planted.has(PlantedBug::SealNotDurable) {
+        tables::feed::forget_seals(&*engine)?;
+    }
 
     let identity = blocks::Identity { cluster: cluster_id, node: id };
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
@@ -253,6 +257,7 @@ fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
 fn start_workers(background: &Arc<Background>) {
     workers::start(background, Verify);
     workers::start(background, DropVersions::default());
+    workers::start(background, DropEvents::default());
     workers::start(background, CheckRefs::default());
     workers::start(background, Tombstones::default());
     workers::start(background, Resync::default());

@@ -12,6 +12,7 @@ pub mod disk;
 mod forms;
 pub mod k2v;
 pub mod layout_store;
+mod leases;
 pub mod limits;
 pub mod meta;
 pub mod node;

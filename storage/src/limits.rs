@@ -40,6 +40,8 @@ pub const MAX_ODD_WRITES: u32 = 16;
 pub const MAX_MISSED_CHECKS: u32 = 8;
 /// Blocks expanding to at most this many bytes are checked on the spot; larger ones in a blocking thread.
 pub const INLINE_CHECK: u64 = 64 << 10;
+/// The most calls that wait for a change at one time. It leaves most of the server's places to other calls.
+pub const MAX_WATCHERS: usize = 2048;
 
 const _: () = assert!(DEFAULT_PACK_BELOW < MAX_PACK_BATCH);
 const _: () = assert!(MAX_PACK_BATCH as u64 <= DEFAULT_SEGMENT_SIZE);

@@ -75,8 +75,8 @@ async fn put(cluster: &Arc<Cluster>, n: Option<u64>, clock: &HybridClock) {
     let mut floor = Stamp::ZERO;
     loop {
         let stamp = clock.above(floor);
-        match cas::put(cluster, place, stamp, rows(stamp)).await.unwrap() {
-            Put::Done => return,
+        match cas::put(cluster, place, stamp, rows(stamp), Vec::new()).await.unwrap() {
+            Put::Done(_) => return,
             Put::Outdated { newest, tried: None } => floor = newest,
             Put::Outdated { newest, tried } => {
                 let mut operation = Operation::new(cluster, clock, ask(), Wanted::Anything, tried);
@@ -181,7 +181,7 @@ fn a_plain_write_between_the_phases_is_not_lost() {
         // A node that answers late counts as one that may have stored the write, which happens on a busy machine.
         let mut attempts = 0;
         let newest = loop {
-            match cas::put(&node, place, low, number(7, low)).await.unwrap() {
+            match cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap() {
                 Put::Outdated { newest, tried: None } => break newest,
                 Put::Outdated { .. } if attempts < 20 => attempts += 1,
                 told => panic!("{told:?}"),
@@ -190,7 +190,11 @@ fn a_plain_write_between_the_phases_is_not_lost() {
         assert_eq!(newest, creation.stamp());
         put(&node, Some(7), &clock()).await;
         let rows = number(8, creation.stamp());
-        assert_eq!(creation.write(rows).await.unwrap(), StepOutcome::Row, "it has to be judged again");
+        assert_eq!(
+            creation.write(rows, Vec::new()).await.unwrap(),
+            StepOutcome::Row,
+            "it has to be judged again"
+        );
         assert_eq!(value(creation.row()), Some(7));
         assert_eq!(creation.fail().await.unwrap(), StepOutcome::Over(End::Failed));
         assert_eq!(read(&node).await, Some(7));
@@ -213,11 +217,14 @@ fn promises_survive_a_power_cut_and_are_given_back_by_who_gives_up() {
         cluster.until_connected().await;
         let place = Hash::of(&deleted(KEY, 0).partition_key());
         let low = Stamp { micros: 5, writer: 2 };
-        let told = cas::put(&node, place, low, number(7, low)).await.unwrap();
+        let told = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
         assert!(matches!(told, Put::Outdated { newest, .. } if newest == promised), "{told:?}");
         drop(given_up);
         until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
-        assert!(matches!(cas::put(&node, place, low, number(7, low)).await.unwrap(), Put::Done));
+        assert!(matches!(
+            cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(),
+            Put::Done(_)
+        ));
     });
 }
 
@@ -257,7 +264,7 @@ fn promises_are_forgotten_and_unused_ones_settled() {
         assert_eq!(read(&node).await, Some(1));
         let place = Hash::of(&deleted(KEY, 0).partition_key());
         let below = Stamp { micros: promised.micros, writer: 0 };
-        let told = cas::put(&node, place, below, number(7, below)).await.unwrap();
+        let told = cas::put(&node, place, below, number(7, below), Vec::new()).await.unwrap();
         assert!(matches!(told, Put::Outdated { tried: None, .. }), "{told:?}");
     });
 }

@@ -52,12 +52,13 @@ impl Node {
 
     async fn accept(&self, micros: u64, base: RowStamp, others: Vec<RowBytes>) -> AcceptReply {
         let rows = [vec![object(micros)], others].concat();
-        let accept = AcceptRow { ballot: at(micros), base, lineage: Lineage::default(), rows };
+        let accept =
+            AcceptRow { ballot: at(micros), base, lineage: Lineage::default(), rows, events: Vec::new() };
         self.job(Job::accept(accept)).await.accepted.unwrap()
     }
 
     async fn write(&self, mode: WriteMode, micros: u64) -> RowOutcome {
-        let rows = WriteRows { mode, rows: vec![object(micros)] };
+        let rows = WriteRows::new(mode, vec![object(micros)]);
         self.job(Job::rows(rows)).await.rows[0]
     }
 
@@ -171,7 +172,13 @@ fn an_accept_is_done_as_a_whole_or_not_at_all() {
         assert!(node.row().is_none() && !node.has(&upload()));
         assert_eq!(node.accept(9, NOTHING, vec![closed.clone()]).await, AcceptReply::Accepted);
         assert!(node.row() == Some(9) && node.has(&upload()));
-        let others = |ballot, rows| AcceptRow { ballot, base: NOTHING, lineage: Lineage::default(), rows };
+        let others = |ballot, rows| AcceptRow {
+            ballot,
+            base: NOTHING,
+            lineage: Lineage::default(),
+            rows,
+            events: Vec::new(),
+        };
         for wrong in [others(at(20), vec![]), others(at(20), vec![object(19)]), others(at(20), vec![closed])]
         {
             let error = node.commit.submit(Job::accept(wrong)).await.unwrap_err();

@@ -21,7 +21,7 @@ fn alias(name: &str, micros: u64) -> AliasRow {
 
 fn put(rows: &[AliasRow]) -> Job {
     let rows = rows.iter().map(|r| RowBytes { table: TableId::Alias, bytes: codec::encode(r) }).collect();
-    Job::rows(WriteRows { mode: WriteMode::Put, rows })
+    Job::rows(WriteRows::new(WriteMode::Put, rows))
 }
 
 fn stored(engine: &dyn View, name: &str) -> Option<AliasRow> {
@@ -83,7 +83,7 @@ fn a_bad_job_fails_alone() {
     block_on(async {
         let (queue, engine) = start(&MemoryDisk::new(), Config::default());
         let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
-        let bad = Job::rows(WriteRows { mode: WriteMode::Put, rows: vec![bad] });
+        let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
         let mut forged = Batch::new();
         forged.put(Space::Counters, "x", "y");
         let mut index = Batch::new();

@@ -91,7 +91,7 @@ fn put_block(n: u8, version: u8) -> Job {
 }
 
 fn merge(rows: Vec<RowBytes>) -> Job {
-    Job::rows(WriteRows { mode: WriteMode::Merge, rows })
+    Job::rows(WriteRows::new(WriteMode::Merge, rows))
 }
 
 fn tombstone(key: &str, micros: u64) -> ObjectRow {
@@ -219,7 +219,7 @@ fn only_the_very_tombstone_goes_and_what_is_below_it_stays_out() {
         assert!(queue.queued(Kind::Collect).is_empty());
         let put = |micros| {
             let rows = vec![bytes(&tombstone("c", micros))];
-            queue.commit.submit(Job::rows(WriteRows { mode: WriteMode::Put, rows }))
+            queue.commit.submit(Job::rows(WriteRows::new(WriteMode::Put, rows)))
         };
         let floor = Stamp { micros: 9, writer: 1 };
         assert_eq!(put(8).await.unwrap().rows, [RowOutcome::Outdated(floor)]);

@@ -63,7 +63,7 @@ async fn measure(writers: usize, per_writer: usize, inline: usize, fsync: bool) 
         async move {
             for i in 0..per_writer {
                 let rows = vec![row(writer, i, inline)];
-                queue.submit(Job::rows(WriteRows { mode: WriteMode::Put, rows })).await.unwrap();
+                queue.submit(Job::rows(WriteRows::new(WriteMode::Put, rows))).await.unwrap();
             }
         }
     });

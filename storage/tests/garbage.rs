@@ -71,7 +71,7 @@ fn what_a_replaced_version_held_goes_and_after_the_deletion_nothing_is_left() {
         cluster.put(&[deleted("k", 30)]).await;
         cluster.until_all("all is gone", is_empty).await;
         // A gateway whose clock is behind: its write is called outdated until it is above what was deleted.
-        let late = WriteRows { mode: WriteMode::Put, rows: vec![row_bytes(&deleted("other", 29))] };
+        let late = WriteRows::new(WriteMode::Put, vec![row_bytes(&deleted("other", 29))]);
         for node in cluster.up() {
             let reply = cluster.client().call(node.id, &late, Body::empty(), Duration::from_secs(5)).await;
             let outcomes = reply.unwrap().0.outcomes;
@@ -112,7 +112,7 @@ fn a_version_that_only_one_node_has_keeps_its_references() {
         let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
         // A commit that reached one node and was never answered.
         let rows_of = vec![row_bytes(&object("k", 10, version(1), blocks))];
-        let write = WriteRows { mode: WriteMode::Put, rows: rows_of };
+        let write = WriteRows::new(WriteMode::Put, rows_of);
         let one = cluster.machines[2].node().id;
         cluster.client().call(one, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
         meanwhile(Duration::from_secs(4)).await;
@@ -149,7 +149,7 @@ fn a_kept_version_is_not_given_up_under_who_changes_it() {
         let mut change = Operation::new(cluster.client(), &clock, read, Wanted::Anything, None);
         assert_eq!(change.prepare().await.unwrap(), StepOutcome::Row);
         let gone = vec![row_bytes(&kept(deleted("k", 0), Stamp { micros: 30, writer: 1 }))];
-        let write = WriteRows { mode: WriteMode::Merge, rows: gone };
+        let write = WriteRows::new(WriteMode::Merge, gone);
         let one = cluster.machines[2].node();
         cluster.client().call(one.id, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
         assert!(!keys(one, Space::Queue).is_empty(), "it has nothing to let go of");

@@ -57,7 +57,7 @@ fn small(key: &str, micros: u64) -> ObjectRow {
 }
 
 async fn merge<R: Row>(cluster: &TestCluster, node: usize, rows: &[R]) -> Result<(), RpcError> {
-    let write = WriteRows { mode: WriteMode::Merge, rows: rows.iter().map(row_bytes).collect() };
+    let write = WriteRows::new(WriteMode::Merge, rows.iter().map(row_bytes).collect());
     cluster.client().call(cluster.machines[node].node().id, &write, Body::empty(), DEADLINE).await.map(drop)
 }
 
@@ -95,7 +95,7 @@ fn a_node_reports_each_old_row_until_it_is_resealed() {
         merge(&cluster, 1, &[deleted("gone", 10)]).await.unwrap();
         encrypt(&cluster);
         // The old settings arrive as anti-entropy delivers them.
-        let write = WriteRows { mode: WriteMode::Merge, rows: vec![row_bytes(&settings)] };
+        let write = WriteRows::new(WriteMode::Merge, vec![row_bytes(&settings)]);
         let commit = &cluster.machines[1].node().rows.plane().unwrap().commit;
         commit.submit(hayloft_storage::commit::Job::rows(write)).await.unwrap();
         merge(&cluster, 1, &[sealed(small("new", 10), 1)]).await.unwrap();

@@ -269,7 +269,7 @@ async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
     let asked = env.now();
     for rows in pages.concat().chunks(256) {
         let rows = rows.to_vec();
-        queue.submit(Job::rows(WriteRows { mode: WriteMode::Merge, rows })).await.unwrap();
+        queue.submit(Job::rows(WriteRows::new(WriteMode::Merge, rows))).await.unwrap();
     }
     let done = env.now();
     println!(

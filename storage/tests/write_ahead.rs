@@ -57,7 +57,7 @@ async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOut
     let (hash, envelope) = block(n, len);
     let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32, key: None }))];
     let put = PutBlock { block: hash, reference: reference(hash, false), reader: None };
-    let message = PutWhole { put, write: WriteRows { mode: WriteMode::Put, rows } };
+    let message = PutWhole { put, write: WriteRows::new(WriteMode::Put, rows) };
     let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();
     (hash, done.0.outcomes[0])
 }
@@ -155,7 +155,7 @@ fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
                 }
                 hashes.push(put(&node, n, 5, len_of(n)).await.0);
                 if n == 20 {
-                    let gone = WriteRows { mode: WriteMode::Put, rows: vec![row(3, 6, None)] };
+                    let gone = WriteRows::new(WriteMode::Put, vec![row(3, 6, None)]);
                     node.control.cluster.call(node.id, &gone, Body::empty(), TIMEOUT).await.unwrap();
                 }
             }

@@ -8,6 +8,7 @@ mod admin_token;
 mod block_ref;
 mod bucket;
 mod checksum;
+pub mod feed;
 mod floor;
 mod k2v_item;
 mod key;
@@ -24,6 +25,7 @@ pub use admin_token::AdminTokenRow;
 pub use block_ref::{BlockOwner, BlockRefRow};
 pub use bucket::{AliasRow, BucketRow, Quotas};
 pub use checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
+pub use feed::FeedRow;
 pub use floor::FloorRow;
 pub use k2v_item::K2vItemRow;
 pub use key::{KeyId, KeyRow, Permissions};
@@ -60,11 +62,12 @@ pub enum TableId {
     K2vItem = 11,
     Floor = 13,
     Settings = 14,
+    Feed = 15,
 }
 
 impl TableId {
     /// Every table.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Key,
         Self::Bucket,
         Self::Alias,
@@ -77,6 +80,7 @@ impl TableId {
         Self::K2vItem,
         Self::Floor,
         Self::Settings,
+        Self::Feed,
     ];
 
     /// The name used in metrics, logs and as keyspace name.
@@ -94,6 +98,7 @@ impl TableId {
             Self::K2vItem => "k2v_item",
             Self::Floor => "floor",
             Self::Settings => "settings",
+            Self::Feed => "feed",
         }
     }
 
@@ -102,6 +107,7 @@ impl TableId {
         match self {
             Self::Settings => Some(Capability::BucketSettings),
             Self::AdminToken => Some(Capability::AdminTokens),
+            Self::Feed => Some(Capability::ChangeFeed),
             _ => None,
         }
     }

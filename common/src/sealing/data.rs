@@ -18,11 +18,15 @@ use std::mem::{replace, take};
 /// Stands for an `ETag`. It is not empty, because an empty one marks a delete marker.
 const HIDDEN_ETAG: &str = "-";
 
-fn seal(keys: &Keys, context: &[u8], value: &impl Serialize) -> Option<Sealed> {
+pub(super) fn seal(keys: &Keys, context: &[u8], value: &impl Serialize) -> Option<Sealed> {
     keys.seal(context, &codec::msgpack(&[], value))
 }
 
-fn open<T: DeserializeOwned>(keys: &Keys, context: &[u8], sealed: &Sealed) -> Result<T, Rejection> {
+pub(super) fn open<T: DeserializeOwned>(
+    keys: &Keys,
+    context: &[u8],
+    sealed: &Sealed,
+) -> Result<T, Rejection> {
     Reader::strict(&keys.open(context, &sealed.0)?).read().map_err(|_| Rejection::Altered)
 }
 

@@ -6,6 +6,7 @@
 
 mod control;
 mod data;
+mod feed;
 #[cfg(test)]
 mod tests;
 
@@ -15,8 +16,8 @@ use crate::hash::Hash;
 use crate::id::BucketId;
 use crate::planted::PlantedBug;
 use crate::schema::{
-    AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow, ObjectRow,
-    PartRow, Row, SettingsRow, TableId, UploadRow, place_of,
+    AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FeedRow, FloorRow, K2vItemRow, KeyRow, ManifestRow,
+    ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow, place_of,
 };
 use serde::Serialize;
 
@@ -42,7 +43,7 @@ macro_rules! with_row {
     ($table:expr, $row:ident => $body:expr) => {
         with_row!(@match $table, $row, $body, Key KeyRow, Bucket BucketRow, Alias AliasRow, AdminToken AdminTokenRow,
             Object ObjectRow, Upload UploadRow, Part PartRow, Manifest ManifestRow, BlockRef BlockRefRow, K2vItem K2vItemRow,
-            Floor FloorRow, Settings SettingsRow)
+            Floor FloorRow, Settings SettingsRow, Feed FeedRow)
     };
     (@match $table:expr, $row:ident, $body:expr, $($id:ident $type:ident),*) => {
         match $table {
@@ -120,8 +121,10 @@ pub struct RejectedRow {
 
 impl RejectedRow {
     pub fn new(table: TableId, partition_key: &[u8], sort_key: &[u8], reason: Rejection) -> Self {
-        let is_in_bucket =
-            matches!(table, TableId::Object | TableId::Upload | TableId::Part | TableId::K2vItem);
+        let is_in_bucket = matches!(
+            table,
+            TableId::Object | TableId::Upload | TableId::Part | TableId::K2vItem | TableId::Feed
+        );
         let bucket = partition_key.first_chunk().filter(|_| is_in_bucket).map(|id| BucketId(*id));
         let name = match table {
             TableId::Object | TableId::Upload | TableId::Part => {

@@ -12,8 +12,8 @@ pub use pace::Answered;
 pub(crate) use pace::Pace;
 
 use crate::domain::{
-    Bucket, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, UploadEntry,
-    UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart,
+    Bucket, Cause, DomainError, Gateway, Lease, LeaseRecord, ListUploads, ListVersions, Listed, UploadEntry,
+    UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
 };
 use ages::{Ages, Position};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -145,7 +145,7 @@ async fn run(
     let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
     let mut round = Round { gateway, env, bucket, rules, lease, pace, removed: Removed::default() };
     round.renew_lease().await?;
-    round.versions().await?;
+    caused_by(Cause { operation: Cause::LIFECYCLE.into(), ..Cause::default() }, round.versions()).await?;
     if round.rules.has_uploads() {
         round.uploads().await?;
     }

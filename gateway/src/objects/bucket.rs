@@ -7,6 +7,7 @@ use super::Objects;
 use super::types::{ListRequest, ListUploads, ListVersions, Listed, UploadEntry, UploadRef, UploadStart};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
+use crate::feed::Shard;
 use crate::limits::FAN_OUT;
 use crate::rows::all;
 use hayloft_common::k2v::KeyRange;
@@ -34,6 +35,8 @@ impl Objects {
         }
         let bucket = Arc::new(bucket);
         self.abort_older(&bucket, u64::MAX).await?;
+        // Before the bucket is removed, because trimming no longer finds its feed afterwards.
+        all(Shard::all(&bucket.row).map(|shard| self.rows.feed.close(shard)).collect()).await?;
         self.control.remove_bucket(&bucket.row).await?;
         // Abort the uploads that were created in the meantime.
         self.abort_older(&bucket, u64::MAX).await?;

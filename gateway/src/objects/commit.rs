@@ -23,18 +23,19 @@
 use super::displace::{id_written, is_in_place, kept_row};
 use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
-use super::row::{object_row, owner, read_object};
+use super::row::{object_row, owner, shard_of};
 use super::types::{PutDone, VersionName};
-use super::{Objects, checksums};
+use super::{Objects, change, checksums};
 use crate::blocks::checksum::Checksum;
 use crate::blocks::read::data_of;
 use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::Referred;
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
-use crate::rows::compare_and_set::Repeats;
+use crate::feed::{Change, ChangeKind};
+use crate::rows::compare_and_set::{PlainWrite, Refused, Repeats};
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use crate::store::{Put, Wrote, row_bytes};
+use crate::store::{Put, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
@@ -42,7 +43,7 @@ use hayloft_common::schema::{
     VersionExtension, place_of,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::RowBytes;
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use std::sync::Arc;
 
 /// A version about to be committed.
@@ -60,6 +61,8 @@ pub(crate) struct NewVersion {
     pub(crate) customer_key: Option<VerifiedKey>,
     pub(crate) versioning: VersioningMode,
     pub(crate) import: Option<Import>,
+    /// For the change feed, unless it is an import.
+    pub(crate) kind: ChangeKind,
 }
 
 /// How a version's row is to be written.
@@ -90,9 +93,18 @@ struct Prepared<'a> {
     versioning: VersioningMode,
     guard: Option<Arc<dyn ImportGuard>>,
     customer_key: Option<VerifiedKey>,
+    kind: ChangeKind,
 }
 
 impl Prepared<'_> {
+    fn change_to(&self, version: &ObjectVersion) -> Change {
+        change::written(self.kind, self.key, version, self.versioning)
+    }
+
+    fn changes(&self) -> Vec<Change> {
+        vec![self.change_to(&self.version)]
+    }
+
     /// The rows of one attempt: the object's row first, then its companions.
     fn rows(&self, stamp: Stamp, others: Vec<RowBytes>) -> Vec<RowBytes> {
         let state = ObjectState::Live(Box::new(self.version.clone()));
@@ -176,6 +188,7 @@ impl Objects {
             Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred), None),
             Content::Whole(sealed) => (data_of(vec![sealed.entry]), None, Some(sealed)),
         };
+        let kind = if new.import.is_some() { ChangeKind::Import } else { new.kind };
         let (etag, modified_ms, guard) = match new.import {
             Some(Import { etag, modified_ms, guard }) => (etag, modified_ms, Some(guard)),
             None => (etag, self.rows.env.wall_millis(), None),
@@ -196,7 +209,7 @@ impl Objects {
             extension: VersionExtension::default(),
         };
         let owner = owner(bucket, key);
-        (Prepared { bucket, key, owner, version, referred, versioning, guard, customer_key }, whole)
+        (Prepared { bucket, key, owner, version, referred, versioning, guard, customer_key, kind }, whole)
     }
 
     /// Writes a version and its only block in one request, which is possible where one node stores everything. Returns
@@ -213,12 +226,16 @@ impl Objects {
             return Ok(false);
         }
         let stamp = self.rows.clock.above(*floor);
-        let place = place_of(&read_object(prepared.bucket, prepared.key).partition_key);
+        let shard = shard_of(prepared.bucket, prepared.key);
+        let (place, mut outbox) = (place_of(&shard.partition_key()), self.rows.feed.outbox(shard));
         let reference = self.blocks.reference(prepared.version.id, &prepared.owner, entry.hash);
-        let rows = prepared.rows(stamp, others(stamp));
-        match self.rows.store.put_whole(place, rows, entry.hash, reference, envelope.clone()).await? {
-            Some(Wrote::Done) => return Ok(true),
-            Some(Wrote::Outdated(newest)) => *floor = newest.max(*floor),
+        let (rows, events) = (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+        let write = WriteRows { mode: WriteMode::Put, rows, events };
+        match self.rows.store.put_whole(place, write, entry.hash, reference, envelope.clone()).await? {
+            Some(Put::Done(receipt)) => {
+                return outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| true);
+            }
+            Some(Put::Outdated { newest, .. }) => *floor = newest.max(*floor),
             None => {}
         }
         Ok(false)
@@ -260,24 +277,26 @@ impl Objects {
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
-        let read = read_object(prepared.bucket, prepared.key);
-        let place = place_of(&read.partition_key);
+        let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
         let mut attempts = self.rows.plain_attempts(floor);
         loop {
             self.usable(prepared, false, fresh).await?;
             let stamp = attempts.stamp();
-            match self.rows.store.put_rows(place, stamp, prepared.rows(stamp, others(stamp))).await? {
-                Put::Done => return Ok(()),
-                Put::Outdated { newest, tried: Some(tried) } => {
+            let (rows, events) =
+                (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
+            match self.rows.send_plain(&mut outbox, stamp, rows, events).await? {
+                None => return Ok(()),
+                Some(refused @ Refused { tried: Some(_), .. }) => {
                     let resume = async {
-                        let Some(write) = self.rows.resume_plain_write(read, newest, tried).await? else {
+                        let Some(write) = self.rows.resume_plain_write(prepared.key, refused, outbox).await?
+                        else {
                             return Ok(());
                         };
                         self.commit_if(prepared, write, Vec::new(), fresh, others).await
                     };
                     return Box::pin(resume).await;
                 }
-                Put::Outdated { newest, tried: None } => attempts.retry_above(newest).await?,
+                Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
             }
         }
     }
@@ -330,9 +349,9 @@ impl Objects {
         let (bucket, key) = (prepared.bucket, prepared.key);
         let rows = |stamp| {
             prepared.version.id = VersionId::kept(stamp);
-            prepared.rows(stamp, others(stamp))
+            PlainWrite { rows: prepared.rows(stamp, others(stamp)), changes: prepared.changes() }
         };
-        let (stamp, write) = self.rows.write_optimistically(read_object(bucket, key), key, rows).await?;
+        let (stamp, write) = self.rows.write_optimistically(shard_of(bucket, key), key, rows).await?;
         let Some(write) = write else { return Ok(()) };
         self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], fresh, others).await
     }
@@ -406,6 +425,14 @@ where
                 slots.map(|slot| kept_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
             );
         }
-        Ok(Step::Commit { rows: self.prepared.rows(stamp, companions), etag: Some(version.etag.clone()) })
+        let (rows, changes) = (self.prepared.rows(stamp, companions), self.prepared.changes());
+        Ok(Step::Commit { rows, etag: Some(version.etag.clone()), changes })
+    }
+
+    fn repeated(&self, write: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+        match write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live) {
+            Some(stored) => self.prepared.has_content_of(stored).then(|| self.prepared.change_to(stored)),
+            None => Some(self.prepared.change_to(&self.prepared.version)),
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::commit::{NewVersion, Write};
 use super::import::Import;
 use super::known_parts::KnownPart;
 use super::parts::USUAL_CHECKSUM;
-use super::row::{check_key, owner};
+use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
 use super::uploads::{OpenUpload, closed};
 use super::{Objects, checksums};
@@ -31,6 +31,7 @@ use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
 use crate::control::types::VersioningMode;
 use crate::error::DomainError;
+use crate::feed::ChangeKind;
 use crate::rows::all;
 use crate::rows::moment::Moment;
 use crate::rows::precondition::Condition;
@@ -316,6 +317,7 @@ impl Objects {
             customer_key: None,
             versioning,
             import,
+            kind: ChangeKind::CompleteUpload,
         };
         let write = conditional.map_or(Write::Plain(floor), |write| Write::If(Box::new(write)));
         let fresh = || version_of(target.upload, self.rows.env.random_u64());
@@ -327,7 +329,23 @@ impl Objects {
     async fn made(&self, complete: &CompleteUpload) -> Result<Option<PutDone>, DomainError> {
         let target = &complete.target;
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
-        made_by(self, complete, object.as_ref())
+        self.repeat(complete, object.as_ref()).await
+    }
+
+    /// As [`made_by`], and sends the object's event, because the earlier request may have failed before it did.
+    async fn repeat(
+        &self,
+        complete: &CompleteUpload,
+        row: Option<&ObjectRow>,
+    ) -> Result<Option<PutDone>, DomainError> {
+        let UploadRef { bucket, key, .. } = &complete.target;
+        let done = made_by(self, complete, row)?;
+        if let Some((row, version)) = row.zip(row.and_then(ObjectRow::live)).filter(|_| done.is_some()) {
+            let versioning = self.control.versioning_mode(bucket.id()).await?;
+            let change = super::change::written(ChangeKind::CompleteUpload, key, version, versioning);
+            self.rows.feed.announce(shard_of(bucket, key), row.stamp, change).await?;
+        }
+        Ok(done)
     }
 
     /// Answers a request to complete an upload that is already closed. It succeeds if an earlier request created the
@@ -347,7 +365,7 @@ impl Objects {
         // because success may only be reported for an object that is on a write quorum.
         let object = self.row(Reading::Monotonic, &target.bucket, &target.key).await?;
         let stamp = object.as_ref().map(|row| row.stamp);
-        if let Some(done) = made_by(self, complete, object.as_ref())? {
+        if let Some(done) = self.repeat(complete, object.as_ref()).await? {
             return Ok(done);
         }
         match closed.and_then(|row| row.completed) {

@@ -20,6 +20,7 @@ use crate::blocks::receive::Content;
 use crate::blocks::references::Referred;
 use crate::blocks::rewrite::Destination;
 use crate::error::DomainError;
+use crate::feed::ChangeKind;
 use crate::rows::all;
 use crate::rows::precondition::Condition;
 use bytes::Bytes;
@@ -124,6 +125,7 @@ impl Objects {
             customer_key,
             versioning,
             import: None,
+            kind: ChangeKind::Copy,
         };
         self.commit(new, write.into(), || self.new_version_in(versioning), |_| Vec::new()).await
     }

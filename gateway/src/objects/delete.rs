@@ -4,14 +4,16 @@
 //! versioned bucket a delete marker is written with the tombstone, which takes two round trips if the current object
 //! may be a `null` version.
 
-use super::Objects;
 use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_place, kept_row};
-use super::row::{check_key, object_row, read_object};
+use super::row::{check_key, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
+use super::{Objects, change};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
+use crate::feed::{Change, Shard};
 use crate::limits::FAN_OUT;
+use crate::rows::compare_and_set::PlainWrite;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::precondition::Condition;
 use crate::store::row_bytes;
@@ -22,7 +24,7 @@ use hayloft_common::schema::{
     ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
 };
 use hayloft_common::stamp::Stamp;
-use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto::message::table::RowBytes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
@@ -100,7 +102,13 @@ impl Plan for AddMarker<'_> {
             rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         }
         rows.push(self.marker(id, stamp));
-        Ok(Step::Commit { rows, etag: None })
+        Ok(Step::Commit { rows, etag: None, changes: vec![change::marked(key, VersionName::of(id))] })
+    }
+
+    fn repeated(&self, _: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+        let is_enabled = self.versioning == VersioningMode::Enabled;
+        let id = if is_enabled { VersionId::kept(stamp) } else { VersionId::kept_null(stamp) };
+        Some(change::marked(self.key, VersionName::of(id)))
     }
 }
 
@@ -137,8 +145,12 @@ impl Objects {
             (VersioningMode::Unversioned, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
             (VersioningMode::Unversioned, _) => {
                 match self.begin_if(bucket, &key, condition, versioning).await? {
-                    Some(write) => write.run_with_row(|stamp| tombstone(bucket, &key, stamp)).await?,
-                    None => self.delete_keys(bucket, &[&key]).await?,
+                    Some(write) => {
+                        write
+                            .run_with_row(change::deleted(&key, None), |stamp| tombstone(bucket, &key, stamp))
+                            .await?
+                    }
+                    None => self.delete_keys(bucket, bucket.shard_of(&key), &[&key]).await?,
                 }
                 Ok(Deleted::default())
             }
@@ -156,20 +168,22 @@ impl Objects {
         versioning: VersioningMode,
         only: Option<VersionId>,
     ) -> Result<Deleted, DomainError> {
-        let read = read_object(bucket, key);
+        let shard = shard_of(bucket, key);
         let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
-            self.rows.begin_write_if(read, key, condition).await?
+            self.rows.begin_write_if(shard, key, condition).await?
         } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
-            let rows =
-                |stamp| vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)];
-            let (stamp, write) = self.rows.write_optimistically(read, key, rows).await?;
+            let rows = |stamp| PlainWrite {
+                rows: vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)],
+                changes: vec![change::marked(key, VersionName::of(VersionId::kept(stamp)))],
+            };
+            let (stamp, write) = self.rows.write_optimistically(shard, key, rows).await?;
             let id = VersionId::kept(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
             plan.attempts.push((stamp, id));
             write
         } else {
-            self.rows.begin_write(read, key).await?
+            self.rows.begin_write(shard, key).await?
         };
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
         let marker = id_written(&write, &plan.attempts);
@@ -180,9 +194,10 @@ impl Objects {
     }
 
     /// Writes tombstones for keys of one shard in one transaction.
-    async fn delete_keys(&self, bucket: &Bucket, keys: &[&str]) -> Result<(), DomainError> {
-        let reads: Vec<ReadRow> = keys.iter().map(|key| read_object(bucket, key)).collect();
-        self.rows.put(&reads, |stamp| keys.iter().map(|key| tombstone(bucket, key, stamp)).collect()).await
+    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> Result<(), DomainError> {
+        let changes: Vec<Change> = keys.iter().map(|key| change::deleted(key, None)).collect();
+        let shard = Shard { bucket: bucket.id(), index };
+        self.rows.delete(shard, &changes, |key, stamp| tombstone(bucket, key, stamp)).await
     }
 
     /// Deletes the current object of each key. Returns the outcomes in the same order.
@@ -211,7 +226,7 @@ impl Objects {
         }
         let calls = shards.into_iter().map(|(shard, keys)| async move {
             let keys: Vec<&str> = keys.into_iter().collect();
-            (shard, self.delete_keys(bucket, &keys).await)
+            (shard, self.delete_keys(bucket, shard, &keys).await)
         });
         let careful: Vec<_> =
             by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();

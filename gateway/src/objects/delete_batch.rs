@@ -3,11 +3,11 @@
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
 
-use super::Objects;
 use super::displace::{if_locked, kept_row, unchanged_row};
-use super::row::{check_key, read_object};
+use super::row::{check_key, shard_of};
 use super::types::{Deleted, Deletion, VersionName};
 use super::version::{born, is_named};
+use super::{Objects, change};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::all;
@@ -49,8 +49,10 @@ impl Plan for RemoveNoncurrent<'_> {
         let deleted =
             versions.iter().map(|row| kept_row(bucket, key, row.slot, write.stamp(), ObjectState::Tombstone));
         let rows: Vec<_> = iter::once(unchanged_row(bucket, key, write)).chain(deleted).collect();
+        let names = versions.iter().filter_map(ObjectRow::live).map(|version| VersionName::of(version.id));
+        let changes = names.map(|name| change::deleted(key, Some(name))).collect();
         self.sent = Some(versions);
-        Ok(Step::commit(&rows))
+        Ok(Step::commit_changes(&rows, changes))
     }
 }
 
@@ -113,7 +115,7 @@ impl Objects {
         }
         check_key(key)?;
         let mut plan = RemoveNoncurrent { objects: self, bucket, key, names, sent: None };
-        match self.rows.begin_write(read_object(bucket, key), key).await?.run(&mut plan).await? {
+        match self.rows.begin_write(shard_of(bucket, key), key).await?.run(&mut plan).await? {
             Outcome::Committed(_) => Ok(plan.sent.unwrap_or_default()),
             Outcome::Aborted(result) => result.map(|()| Vec::new()),
         }

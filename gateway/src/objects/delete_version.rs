@@ -1,10 +1,10 @@
 //! Permanently deleting one version of an object, unless Object Lock or a snapshot protects it.
 
-use super::Objects;
 use super::displace::{if_locked, kept_row};
-use super::row::{object_row, read_object};
+use super::row::{object_row, shard_of};
 use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{born, is_named, slot_of};
+use super::{Objects, change};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -62,10 +62,12 @@ impl Plan for RemoveVersion<'_> {
             Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
         };
         write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
+        let changes = vec![change::deleted(&deletion.key, Some(name))];
         let Some(version) = stored.filter(|row| row.live().is_some_and(|version| is_named(version, name)))
         else {
             let uncovered = objects.uncovered(bucket, &deletion.key, write).await?;
-            return Ok(uncovered.map_or(Step::Abort(NotRemoved::Absent), |object| Step::commit(&[object])));
+            return Ok(uncovered
+                .map_or(Step::Abort(NotRemoved::Absent), |object| Step::commit_changes(&[object], changes)));
         };
         Ok(match objects.removal(bucket, name, deletion, write, version).await {
             Err(error) => Step::Abort(NotRemoved::Refused(error)),
@@ -73,7 +75,7 @@ impl Plan for RemoveVersion<'_> {
             Ok(removal) if !removal.is_of(only) => Step::Abort(NotRemoved::OtherKind),
             Ok(removal) => {
                 self.deleted.marker = removal.is_marker.then_some(name);
-                Step::commit(&removal.rows)
+                Step::commit_changes(&removal.rows, changes)
             }
         })
     }
@@ -112,16 +114,22 @@ impl Objects {
         let key = &deletion.key;
         let mut plan =
             RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
-        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
         let mut outcome = write.run(&mut plan).await?;
         if matches!(outcome, Outcome::Aborted(NotRemoved::Retained)) {
             // Storage nodes refuse to delete a retained version too, so its retention has to end first.
             self.end_governance(bucket, key, name).await?;
-            write = self.rows.begin_write(read_object(bucket, key), key).await?;
+            write = self.rows.begin_write(shard_of(bucket, key), key).await?;
             outcome = write.run(&mut plan).await?;
         }
         match outcome {
-            Outcome::Committed(_) | Outcome::Aborted(NotRemoved::Absent) => Ok(plan.deleted),
+            Outcome::Committed(_) => Ok(plan.deleted),
+            // An attempt of this or an earlier request may have deleted it without recording an event.
+            Outcome::Aborted(NotRemoved::Absent) => {
+                let change = change::deleted(key, Some(name));
+                self.rows.feed.announce(shard_of(bucket, key), write.row_stamp(), change).await?;
+                Ok(plan.deleted)
+            }
             Outcome::Aborted(NotRemoved::OtherKind) => Ok(Deleted::default()),
             Outcome::Aborted(NotRemoved::Retained) => Err(write.contention()),
             Outcome::Aborted(NotRemoved::Refused(error)) => Err(error),

@@ -2,7 +2,7 @@
 //! failed attempts, and preserving the `null` version, which has no row of its own until it is first replaced.
 
 use super::Objects;
-use super::row::{object_row, owner, read_object};
+use super::row::{object_row, owner, shard_of};
 use super::types::{ListRequest, ObjectHead};
 use crate::blocks::read::data_of;
 use crate::control::types::{Bucket, VersioningMode};
@@ -116,7 +116,7 @@ impl Objects {
         key: &str,
         make: impl Fn(Stamp) -> Vec<ObjectRow> + Send + Sync,
     ) -> Result<(), DomainError> {
-        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
         let mut plan = Always(|write: &ConditionalWrite| {
             let rows: Vec<_> =
                 iter::once(unchanged_row(bucket, key, write)).chain(make(write.stamp())).collect();

@@ -1,19 +1,49 @@
 //! Lifecycle expiration: deleting objects and versions, provided that they have not changed since they were listed.
 
-use super::Objects;
 use super::delete_version::check_lock;
 use super::types::{Deletion, VersionEntry, VersionKind, VersionName};
+use super::{Objects, change};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
+use crate::feed::Shard;
 use crate::rows::all;
-use crate::rows::compare_and_set::Ended;
-use crate::store::{Put, row_bytes};
+use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::store::row_bytes;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{ObjectRow, ObjectState, TableId, index_partition_key, place_of};
-use hayloft_proto::message::table::ReadRow;
+use hayloft_common::schema::{ObjectRow, ObjectState};
 use std::collections::BTreeMap;
+
+/// Replaces an unversioned object with a tombstone, if a given version is still current and not locked.
+struct DeleteIfStill<'a> {
+    shard: Shard,
+    key: &'a str,
+    version: VersionId,
+    now_ms: u64,
+}
+
+impl Plan for DeleteIfStill<'_> {
+    /// An error if the object is locked.
+    type Abort = Result<(), DomainError>;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Self::Abort>, DomainError> {
+        let Self { shard, key, version, now_ms } = *self;
+        let current = write.row().filter(|row| row.live().is_some_and(|live| live.id == version));
+        Ok(match current.map(|row| check_lock(row, now_ms, false)) {
+            Some(Ok(())) => {
+                let row = ObjectRow::current(
+                    shard.bucket,
+                    shard.index,
+                    key.to_owned(),
+                    write.stamp(),
+                    ObjectState::Tombstone,
+                );
+                Step::commit_changes(&[row], vec![change::deleted(key, None)])
+            }
+            refusal => Step::Abort(refusal.unwrap_or(Ok(()))),
+        })
+    }
+}
 
 impl Objects {
     /// Deletes the listed objects as a client's delete would, skipping those that have changed. With versioning, it
@@ -56,14 +86,16 @@ impl Objects {
         let rows: Vec<ObjectRow> = found.iter().filter_map(tombstone).collect();
         let newest = rows.iter().map(|row| row.stamp).max();
         if let Some(newest) = newest.filter(|_| rows.len() == found.len()) {
-            let place = place_of(&index_partition_key(&bucket, shard));
-            let written =
-                self.rows.store.put_rows(place, newest, rows.iter().map(row_bytes).collect()).await?;
-            if matches!(written, Put::Done) {
+            let mut outbox = self.rows.feed.outbox(Shard { bucket, index: shard });
+            let changes = rows.iter().map(|row| (row.stamp, change::deleted(&row.key, None))).collect();
+            let (encoded, events) =
+                (rows.iter().map(row_bytes).collect(), outbox.attempt_stamped(newest, changes));
+            if self.rows.send_plain(&mut outbox, newest, encoded, events).await?.is_none() {
                 return Ok(rows.len() as u64);
             }
         }
-        // At least one row may have changed, so each object is deleted by a conditional write of its own.
+        // At least one row may have changed, so each object is deleted by a conditional write of its own. Events that were sent
+        // above stay, because a tombstone that one node has stored can still take effect.
         let one = |entry: VersionEntry| async move {
             self.delete_if_still(bucket, shard, &entry.key, entry.version.id).await
         };
@@ -92,35 +124,11 @@ impl Objects {
         key: &str,
         version: VersionId,
     ) -> Result<bool, DomainError> {
-        let now_ms = self.rows.env.wall_millis();
-        let has = |row: Option<&CasRow>| {
-            still_its(row, version).is_some_and(|row| check_lock(row, now_ms, false).is_ok())
-        };
-        let tombstone = |stamp| {
-            let state = ObjectState::Tombstone;
-            vec![row_bytes(&ObjectRow::current(bucket, shard, key.to_owned(), stamp, state))]
-        };
-        let read = ReadRow {
-            table: TableId::Object,
-            partition_key: index_partition_key(&bucket, shard),
-            sort_key: ObjectRow::current_key(key),
-        };
-        match self.rows.compare_and_set(read, Wanted::Something, has, tombstone).await? {
-            Ended::Written => Ok(true),
-            Ended::Failed(row) => match still_its(row.as_ref(), version) {
-                Some(row) => check_lock(row, now_ms, false).map(|()| false),
-                None => Ok(false),
-            },
+        let shard = Shard { bucket, index: shard };
+        let mut plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.wall_millis() };
+        match self.rows.begin_write(shard, key).await?.run(&mut plan).await? {
+            Outcome::Committed(_) => Ok(true),
+            Outcome::Aborted(result) => result.map(|()| false),
         }
-    }
-}
-
-/// The object's row, if `version` is still its current version.
-fn still_its(row: Option<&CasRow>, version: VersionId) -> Option<&ObjectRow> {
-    match row {
-        Some(CasRow::Object(row)) => {
-            Some(row).filter(|row| row.live().is_some_and(|live| live.id == version))
-        }
-        _ => None,
     }
 }

@@ -3,7 +3,7 @@
 use super::Objects;
 use super::delete::delete_marker;
 use super::displace::{kept_row, unchanged_row};
-use super::row::{check_key, owner, read_object};
+use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, PutObject};
 use crate::blocks::body::{Body, BodyChecks};
 use crate::blocks::read::data_of;
@@ -179,7 +179,7 @@ impl Objects {
         at: Noncurrent<'_>,
     ) -> Result<(), DomainError> {
         let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
-        match self.rows.begin_write(read_object(bucket, key), key).await?.run(&mut plan).await? {
+        match self.rows.begin_write(shard_of(bucket, key), key).await?.run(&mut plan).await? {
             Outcome::Committed(_) => Ok(()),
             Outcome::Aborted(error) => Err(error),
         }

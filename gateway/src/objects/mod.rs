@@ -8,6 +8,7 @@
 //! To follow a write, read `put`, then `commit`, then `rows::conditional`.
 
 mod bucket;
+mod change;
 mod checksums;
 mod commit;
 pub(crate) mod complete;
@@ -34,6 +35,7 @@ mod snapshot;
 pub(crate) mod types;
 mod uploads;
 mod version;
+pub(crate) mod wait;
 
 use crate::blocks::Blocks;
 use crate::blocks::checksum::ChecksumAlgorithm;
@@ -111,12 +113,12 @@ impl Objects {
         condition: Option<Condition>,
         versioning: VersioningMode,
     ) -> Result<Option<ConditionalWrite>, DomainError> {
-        let read = || row::read_object(bucket, key);
+        let shard = row::shard_of(bucket, key);
         // Boxed, so that these futures do not enlarge that of a plain write.
         match condition {
-            Some(condition) => Box::pin(self.rows.begin_write_if(read(), key, condition)).await.map(Some),
+            Some(condition) => Box::pin(self.rows.begin_write_if(shard, key, condition)).await.map(Some),
             None if versioning == VersioningMode::Unversioned => Ok(None),
-            None => Box::pin(self.rows.begin_write(read(), key)).await.map(Some),
+            None => Box::pin(self.rows.begin_write(shard, key)).await.map(Some),
         }
     }
 }

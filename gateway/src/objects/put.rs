@@ -20,6 +20,7 @@ use crate::blocks::body::Body;
 use crate::blocks::receive::{Target, receive};
 use crate::control::types::VersioningMode;
 use crate::error::DomainError;
+use crate::feed::ChangeKind;
 use crate::rows::precondition::Condition;
 
 impl Objects {
@@ -113,6 +114,7 @@ impl Objects {
             customer_key,
             versioning,
             import,
+            kind: ChangeKind::Put,
         };
         self.commit(new, write, || self.new_version_in(versioning), |_| Vec::new()).await
     }

@@ -2,6 +2,7 @@
 
 use crate::control::types::Bucket;
 use crate::error::DomainError;
+use crate::feed::Shard;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::schema::{BlockOwner, ObjectRow, ObjectState, TableId, index_partition_key};
 use hayloft_common::stamp::Stamp;
@@ -18,6 +19,10 @@ pub(super) fn check_key(key: &str) -> Result<(), DomainError> {
 
 pub(super) fn owner(bucket: &Bucket, key: &str) -> BlockOwner {
     BlockOwner::Object { bucket: bucket.id(), shard: bucket.shard_of(key), key: key.to_owned() }
+}
+
+pub(super) fn shard_of(bucket: &Bucket, key: &str) -> Shard {
+    Shard { bucket: bucket.id(), index: bucket.shard_of(key) }
 }
 
 pub(super) fn read_object(bucket: &Bucket, key: &str) -> ReadRow {

@@ -4,12 +4,13 @@
 //! stays the same. All changes of a key are therefore totally ordered, and none is decided on a version that another
 //! has just deleted.
 
-use super::Objects;
 use super::get::OpenObject;
-use super::row::{check_key, object_row, read_object};
+use super::row::{check_key, object_row, shard_of};
 use super::types::{ObjectHead, VersionName};
-use crate::control::types::Bucket;
+use super::{Objects, change};
+use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
+use crate::feed::ChangeKind;
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::read::Reading;
@@ -54,6 +55,7 @@ struct UpdateMetadata<'a, F> {
     key: &'a str,
     name: Option<VersionName>,
     change: F,
+    versioning: VersioningMode,
     /// The version that the last attempt changes.
     id: Option<VersionId>,
 }
@@ -76,8 +78,11 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan f
             changed(bucket, key, name, (write, stored), &self.change)
         });
         Ok(rows.map_or_else(Step::Abort, |rows| {
-            self.id = rows.last().and_then(ObjectRow::live).map(|version| version.id);
-            Step::commit(&rows)
+            let version = rows.last().and_then(ObjectRow::live);
+            self.id = version.map(|version| version.id);
+            let change =
+                version.map(|version| change::written(ChangeKind::Metadata, key, version, self.versioning));
+            Step::commit_changes(&rows, change.into_iter().collect())
         }))
     }
 }
@@ -245,8 +250,9 @@ impl Objects {
         change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
     ) -> Result<VersionId, DomainError> {
         check_key(key)?;
-        let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, id: None };
-        let mut write = self.rows.begin_write(read_object(bucket, key), key).await?;
+        let versioning = self.control.versioning_mode(bucket.id()).await?;
+        let mut plan = UpdateMetadata { objects: self, bucket, key, name, change, versioning, id: None };
+        let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
         for round in 0..MAX_WRITE_ATTEMPTS {
             match write.run(&mut plan).await? {
                 Outcome::Committed(Committed::Last) => {
@@ -255,7 +261,7 @@ impl Objects {
                 // Other writers have built on an earlier attempt, perhaps without seeing the version's row that came
                 // with it. The change is therefore applied again to the state that they left.
                 Outcome::Committed(Committed::Earlier) => {
-                    write = self.rows.begin_write(read_object(bucket, key), key).await?;
+                    write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
                 Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
             }

@@ -4,15 +4,16 @@
 //! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
 //! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`Repeats`]).
 
-use super::conditional::{ConditionalWrite, Status};
+use super::conditional::ConditionalWrite;
 use super::precondition::Condition;
 use super::{Rows, all};
 use crate::error::DomainError;
+use crate::feed::{Change, Outbox, Shard};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use crate::store::{Put, Tried};
 use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::place_of;
+use hayloft_common::schema::{ObjectRow, TableId, place_of};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::cas::StepOutcome;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -47,77 +48,118 @@ pub(crate) enum Ended {
     Failed(Option<CasRow>),
 }
 
+/// One attempt of a plain write: the object's row, its companions, and what it changes.
+pub(crate) struct PlainWrite {
+    pub(crate) rows: Vec<RowBytes>,
+    pub(crate) changes: Vec<Change>,
+}
+
+/// A plain write that nodes refused as outdated.
+pub(crate) struct Refused {
+    pub(crate) newest: Stamp,
+    /// `None` if no node stored it.
+    pub(crate) tried: Option<Tried>,
+}
+
+fn read_object(shard: Shard, key: &str) -> ReadRow {
+    ReadRow {
+        table: TableId::Object,
+        partition_key: shard.partition_key(),
+        sort_key: ObjectRow::current_key(key),
+    }
+}
+
 impl Rows {
     /// Starts a write of an object's row that has a client's condition. Fails at once if it finds the condition false.
     pub(crate) async fn begin_write_if(
         &self,
-        read: ReadRow,
+        shard: Shard,
         key: &str,
         condition: Condition,
     ) -> Result<ConditionalWrite, DomainError> {
+        let read = read_object(shard, key);
         let turn = self.turns.join(&read);
         let operation =
             self.store.conditional(&self.clock, read, condition.holds.wanted(), Stamp::ZERO, None);
-        ConditionalWrite::begin(operation, Some(condition), key, turn).await
+        ConditionalWrite::begin(operation, Some(condition), key, turn, self.feed.outbox(shard)).await
     }
 
     /// Starts a write of an object's row that has no condition, but depends on what the row holds. One round trip.
-    pub(crate) async fn begin_write(
-        &self,
-        read: ReadRow,
-        key: &str,
-    ) -> Result<ConditionalWrite, DomainError> {
-        self.begin_write_above(read, key, Stamp::ZERO, None).await
+    pub(crate) async fn begin_write(&self, shard: Shard, key: &str) -> Result<ConditionalWrite, DomainError> {
+        self.begin_write_after(key, Refused { newest: Stamp::ZERO, tried: None }, self.feed.outbox(shard))
+            .await
     }
 
-    /// Sends the rows that `make` builds, the object's first, as a plain write. Returns their stamp and, if nodes
-    /// refused the write as outdated, the conditional write that continues it. One round trip, or two if it is refused.
+    /// Sends one attempt of a plain write with its events, and ends the write unless nodes refuse it. One round trip.
+    pub(crate) async fn send_plain(
+        &self,
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Option<Refused>, DomainError> {
+        let place = place_of(&outbox.shard().partition_key());
+        match self.store.put_rows(place, stamp, rows, events).await {
+            Ok(Put::Done(receipt)) => outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| None),
+            Ok(Put::Outdated { newest, tried }) => {
+                if tried.is_none() {
+                    outbox.forget_last();
+                }
+                Ok(Some(Refused { newest, tried }))
+            }
+            Err(error) => Err(outbox.fail(error.into()).await),
+        }
+    }
+
+    /// Sends what `make` builds as a plain write. Returns its stamp and, if nodes refused the write as outdated, the conditional
+    /// write that continues it. One round trip, or two if it is refused.
     pub(crate) async fn write_optimistically(
         &self,
-        read: ReadRow,
+        shard: Shard,
         key: &str,
-        make: impl FnOnce(Stamp) -> Vec<RowBytes> + Send,
+        make: impl FnOnce(Stamp) -> PlainWrite + Send,
     ) -> Result<(Stamp, Option<ConditionalWrite>), DomainError> {
-        let turn = self.turns.join(&read);
+        let turn = self.turns.join(&read_object(shard, key));
         let acting = turn.wait().await;
-        let stamp = self.clock.next();
-        let put = self.store.put_rows(place_of(&read.partition_key), stamp, make(stamp)).await?;
+        let (stamp, mut outbox) = (self.clock.next(), self.feed.outbox(shard));
+        let PlainWrite { rows, changes } = make(stamp);
+        let events = outbox.attempt(stamp, changes);
+        let refused = self.send_plain(&mut outbox, stamp, rows, events).await?;
         drop(acting);
-        let Put::Outdated { newest, tried } = put else { return Ok((stamp, None)) };
-        Ok((stamp, Some(self.begin_write_above(read, key, newest, tried).await?)))
+        let Some(refused) = refused else { return Ok((stamp, None)) };
+        Ok((stamp, Some(self.begin_write_after(key, refused, outbox).await?)))
     }
 
-    /// As `begin_write`, with a ballot above `floor`. `tried` is a refused plain write that counts as the first
-    /// attempt.
-    async fn begin_write_above(
+    /// As `begin_write`, with a refused plain write as the first attempt.
+    async fn begin_write_after(
         &self,
-        read: ReadRow,
         key: &str,
-        floor: Stamp,
-        tried: Option<Tried>,
+        Refused { newest, tried }: Refused,
+        outbox: Outbox,
     ) -> Result<ConditionalWrite, DomainError> {
+        let read = read_object(outbox.shard(), key);
         let turn = self.turns.join(&read);
-        let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, floor, tried);
+        let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
         if !self.planted.has(PlantedBug::NeverRepeat) {
             operation.may_repeat();
         }
-        ConditionalWrite::begin(operation, None, key, turn).await
+        ConditionalWrite::begin(operation, None, key, turn, outbox).await
     }
 
     /// Continues a refused plain write that some node may have stored. Returns `None` if it took effect after all.
     pub(crate) async fn resume_plain_write(
         &self,
-        read: ReadRow,
-        newest: Stamp,
-        tried: Tried,
+        key: &str,
+        Refused { newest, tried }: Refused,
+        outbox: Outbox,
     ) -> Result<Option<ConditionalWrite>, DomainError> {
+        let read = read_object(outbox.shard(), key);
         let turn = self.turns.join(&read);
-        let operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, Some(tried));
-        let write = ConditionalWrite::begin(operation, None, "", turn).await?;
-        Ok((write.status() == Status::Open).then_some(write))
+        let operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
+        ConditionalWrite::begin(operation, None, key, turn, outbox).await?.unless_committed().await
     }
 
-    /// Runs a conditional write of a single row that needs no handling of versions. For each attempt, `judge` checks
+    /// Runs a conditional write of an alias. For each attempt, `judge` checks
     /// the current row and `make` builds the new one with the attempt's ballot as its stamp.
     pub(crate) async fn compare_and_set(
         &self,
@@ -131,7 +173,7 @@ impl Rows {
         loop {
             found = match found {
                 StepOutcome::Row if judge(operation.row()) => {
-                    operation.write(make(operation.stamp())).await?
+                    operation.write(make(operation.stamp()), Vec::new()).await?
                 }
                 StepOutcome::Row => operation.fail().await?,
                 StepOutcome::Over(End::Written(_)) => return Ok(Ended::Written),
@@ -143,47 +185,54 @@ impl Rows {
         }
     }
 
-    /// A plain write of rows of one partition that refer to no blocks, such as tombstones. `reads` names the rows that `make` builds, in
-    /// the same order. One round trip, unless this gateway's clock is behind.
-    pub(crate) async fn put(
+    /// A plain write of the tombstones of objects of one shard. `tombstone` builds the row of a key. One round trip, unless this
+    /// gateway's clock is behind.
+    pub(crate) async fn delete(
         &self,
-        reads: &[ReadRow],
-        make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
+        shard: Shard,
+        changes: &[Change],
+        tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
     ) -> Result<(), DomainError> {
         let mut repeats = Repeats::new(self);
-        while let Err(error) = self.try_put(reads, &make).await {
+        while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
             repeats.allow_after(error)?;
         }
         Ok(())
     }
 
-    async fn try_put(
+    async fn try_delete(
         &self,
-        reads: &[ReadRow],
-        make: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
+        shard: Shard,
+        changes: &[Change],
+        tombstone: &(impl Fn(&str, Stamp) -> RowBytes + Send + Sync),
     ) -> Result<(), DomainError> {
-        let Some(first) = reads.first() else { return Ok(()) };
-        let place = place_of(&first.partition_key);
-        let mut attempts = self.plain_attempts(Stamp::ZERO);
+        let (mut attempts, mut outbox) = (self.plain_attempts(Stamp::ZERO), self.feed.outbox(shard));
         loop {
             let stamp = attempts.stamp();
-            match self.store.put_rows(place, stamp, make(stamp)).await? {
-                Put::Done => return Ok(()),
-                Put::Outdated { newest, tried: Some(tried) } => {
+            let rows = changes.iter().map(|change| tombstone(&change.key, stamp)).collect();
+            let events = outbox.attempt(stamp, changes.to_vec());
+            match self.send_plain(&mut outbox, stamp, rows, events).await? {
+                None => return Ok(()),
+                Some(Refused { newest, tried: Some(tried) }) => {
                     // Some node may hold the rows. Each row is a consensus register of its own, so each is resumed
                     // separately.
                     let one = |n: usize| {
-                        let (read, tried) = (reads[n].clone(), tried.of_one_row(n));
+                        let (change, outbox) = (&changes[n], outbox.of_one_change(n));
+                        let refused = Refused { newest, tried: Some(tried.of_one_row(n)) };
                         async move {
-                            match self.resume_plain_write(read, newest, tried).await? {
+                            match self.resume_plain_write(&change.key, refused, outbox).await? {
                                 None => Ok(()),
-                                Some(write) => write.run_with_row(|stamp| make(stamp).swap_remove(n)).await,
+                                Some(write) => {
+                                    write
+                                        .run_with_row(change.clone(), |stamp| tombstone(&change.key, stamp))
+                                        .await
+                                }
                             }
                         }
                     };
-                    return all((0..reads.len()).map(one).collect()).await.map(|_: Vec<()>| ());
+                    return all((0..changes.len()).map(one).collect()).await.map(|_: Vec<()>| ());
                 }
-                Put::Outdated { newest, tried: None } => attempts.retry_above(newest).await?,
+                Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
             }
         }
     }

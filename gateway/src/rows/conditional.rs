@@ -11,11 +11,14 @@
 //! - [`Outcome::Aborted`], a failed condition or `Conflict`: no attempt took effect, and none ever will.
 //! - Any other error: it is unknown, for example because too few nodes answer.
 //!
+//! Each attempt carries the events of its changes, and the driver settles them before it answers ([`Outbox`]).
+//!
 //! The protocol and its proof are in `common/docs/conditional-writes.md`.
 
 use super::precondition::{Condition, Precondition};
 use super::turns::{self, Acting, Turn};
 use crate::error::DomainError;
+use crate::feed::{Change, Outbox};
 use crate::limits::{MAX_WRITE_ATTEMPTS, OUTCOME_POLL_INTERVAL, OUTCOME_TIMEOUT};
 use crate::store::{Conditional, ConditionalError, StoreError, row_bytes};
 use hayloft_common::cas::{CasRow, End, IdempotencyToken};
@@ -28,17 +31,23 @@ use tokio::time::Instant;
 
 /// What an operation does in one attempt.
 pub(crate) enum Step<A> {
-    /// Writes these rows in one transaction, the object's own first. `etag` is that of the object they leave, if any.
-    Commit { rows: Vec<RowBytes>, etag: Option<String> },
+    /// Writes these rows in one transaction, the object's own first. `etag` is that of the object they leave, if any. `changes` are for
+    /// the change feed.
+    Commit { rows: Vec<RowBytes>, etag: Option<String>, changes: Vec<Change> },
     /// Writes nothing and ends with this value, unless an earlier attempt turns out to have taken effect.
     Abort(A),
 }
 
 impl<A> Step<A> {
-    /// Commits rows of one key, the object's own first.
+    /// Commits rows of one key, the object's own first, that change nothing that a client has asked for.
     pub(crate) fn commit(rows: &[ObjectRow]) -> Self {
+        Self::commit_changes(rows, Vec::new())
+    }
+
+    /// Commits rows of one key, the object's own first.
+    pub(crate) fn commit_changes(rows: &[ObjectRow], changes: Vec<Change>) -> Self {
         let etag = rows.first().and_then(ObjectRow::live).map(|version| version.etag.clone());
-        Self::Commit { rows: rows.iter().map(row_bytes).collect(), etag }
+        Self::Commit { rows: rows.iter().map(row_bytes).collect(), etag, changes }
     }
 }
 
@@ -60,6 +69,11 @@ pub(crate) trait Plan: Send {
         &mut self,
         write: &mut ConditionalWrite,
     ) -> impl Future<Output = Result<Step<Self::Abort>, DomainError>> + Send;
+
+    /// What an earlier request with the same idempotency token changed, when it wrote the row with `stamp`.
+    fn repeated(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
+        None
+    }
 }
 
 /// A plan that always commits, and whose rows follow from the current row and the stamp alone.
@@ -70,6 +84,28 @@ impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for Always<F> {
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
         Ok(self.0(write))
+    }
+}
+
+/// A plan that writes one row which leaves no object, such as a tombstone.
+struct Remove<F> {
+    make: F,
+    change: Change,
+}
+
+impl<F: Fn(Stamp) -> RowBytes + Send> Plan for Remove<F> {
+    type Abort = Infallible;
+
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Infallible>, DomainError> {
+        Ok(Step::Commit {
+            rows: vec![(self.make)(write.stamp())],
+            etag: None,
+            changes: vec![self.change.clone()],
+        })
+    }
+
+    fn repeated(&self, _: &ConditionalWrite, _: Stamp) -> Option<Change> {
+        Some(self.change.clone())
     }
 }
 
@@ -90,7 +126,7 @@ pub(crate) enum Committed {
 
 /// Where a write stands after a round of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Status {
+enum Status {
     /// Nothing has taken effect, and the condition holds of [`ConditionalWrite::row`].
     Open,
     Committed,
@@ -115,6 +151,7 @@ pub(crate) struct ConditionalWrite {
     first_sent: Option<u64>,
     /// Tombstones for the versions that the attempts so far have created.
     created: Box<[ObjectRow]>,
+    outbox: Outbox,
 }
 
 /// What plans see and set.
@@ -168,6 +205,7 @@ impl ConditionalWrite {
         condition: Option<Condition>,
         key: &str,
         turn: Turn,
+        outbox: Outbox,
     ) -> Result<Self, DomainError> {
         let call = condition.as_ref().and_then(|condition| condition.call);
         if let Some(call) = call {
@@ -185,31 +223,65 @@ impl ConditionalWrite {
             written: None,
             first_sent: None,
             created: Box::default(),
+            outbox,
         };
         write.check_known()?;
         // If another write has just read the row, preparing now would only invalidate its ballot.
         if write.condition.is_none() || write.turn.seen(write.acting.as_ref()).is_none() {
-            write.status = write.prepare().await?;
+            write.status = match write.prepare().await {
+                Ok(status) => status,
+                Err(error) => return Err(write.outbox.fail(error).await),
+            };
         }
         // The caller may receive a long body before it runs the write.
         write.acting = None;
         Ok(write)
     }
 
-    pub(super) fn status(&self) -> Status {
-        self.status
+    /// Ends the write if its first attempt, a plain write, has turned out to have taken effect. Otherwise returns it.
+    pub(super) async fn unless_committed(mut self) -> Result<Option<Self>, DomainError> {
+        if self.status == Status::Open { Ok(Some(self)) } else { self.commit_events().await.map(|()| None) }
+    }
+
+    async fn commit_events(&mut self) -> Result<(), DomainError> {
+        let receipt = self.operation.receipt().map(|receipt| (self.stamp(), receipt));
+        self.outbox.commit(self.effective_attempt(), receipt).await
     }
 
     /// Runs attempts until one commits or the plan aborts.
     pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
+        let outcome = self.run_attempts(plan).await;
+        self.acting = None;
+        match outcome {
+            Ok(Outcome::Committed(by)) => {
+                let id = self.effective_attempt();
+                if !self.outbox.has(id) {
+                    let change = plan.repeated(self, id);
+                    self.outbox.add_unsent(id, change.into_iter().collect());
+                }
+                self.commit_events().await.map(|()| Outcome::Committed(by))
+            }
+            Ok(aborted) => self.outbox.abort().await.map(|()| aborted),
+            Err(error) => Err(self.outbox.fail(error).await),
+        }
+    }
+
+    /// The stamp of the attempt that took effect, also if that is known only because its version is the current object.
+    fn effective_attempt(&self) -> Stamp {
+        let by_version = || self.outbox.attempt_of(&self.row()?.live()?.id.to_string());
+        self.written.or_else(by_version).unwrap_or_else(|| self.row_stamp())
+    }
+
+    async fn run_attempts<P: Plan>(&mut self, plan: &mut P) -> Result<Outcome<P::Abort>, DomainError> {
         for _ in 0..MAX_WRITE_ATTEMPTS {
             plan.before_attempt(self).await?;
             if self.take_turn().await? == Status::Committed {
                 return Ok(Outcome::Committed(Committed::Earlier));
             }
             match plan.decide(self).await? {
-                Step::Commit { rows, etag } => {
-                    if self.accept(rows, etag.as_deref()).await? == Status::Committed {
+                Step::Commit { rows, etag, changes } => {
+                    let events = self.outbox.attempt(self.stamp(), changes);
+                    if self.accept(rows, events, etag.as_deref()).await? == Status::Committed {
                         let by = if self.written == Some(self.stamp()) {
                             Committed::Last
                         } else {
@@ -222,7 +294,6 @@ impl ConditionalWrite {
                     let since = self.turn.now();
                     let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
                     if found == StepOutcome::Over(End::Failed) {
-                        self.acting = None;
                         return Ok(Outcome::Aborted(value));
                     }
                     // The row that the plan saw was replaced, or an earlier attempt took effect after all.
@@ -236,10 +307,10 @@ impl ConditionalWrite {
     /// Runs a write of one row that leaves no object, such as a tombstone.
     pub(crate) async fn run_with_row(
         mut self,
+        change: Change,
         make: impl Fn(Stamp) -> RowBytes + Send + Sync,
     ) -> Result<(), DomainError> {
-        let mut plan = Always(|write: &Self| Step::Commit { rows: vec![make(write.stamp())], etag: None });
-        self.run(&mut plan).await.map(drop)
+        self.run(&mut Remove { make, change }).await.map(drop)
     }
 
     /// The error for a write that has used up its attempts on conflicts with other writers.
@@ -288,10 +359,15 @@ impl ConditionalWrite {
 
     /// Sends an attempt's rows. Returns `Open` if the attempt did not commit and the next one has been prepared. If there is no quorum, a
     /// write with a condition polls for its outcome until `OUTCOME_TIMEOUT`.
-    async fn accept(&mut self, rows: Vec<RowBytes>, etag: Option<&str>) -> Result<Status, DomainError> {
+    async fn accept(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+        etag: Option<&str>,
+    ) -> Result<Status, DomainError> {
         let since = self.turn.now();
         self.first_sent.get_or_insert(since);
-        let mut result = self.operation.write(rows).await;
+        let mut result = self.operation.write(rows, events).await;
         let deadline = Instant::now() + OUTCOME_TIMEOUT;
         let is_unknown = |result: &Result<StepOutcome, ConditionalError>| {
             result.as_ref().is_err_and(|e| e.maybe_written && matches!(e.error, StoreError::Unavailable(_)))

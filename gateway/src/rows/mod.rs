@@ -15,6 +15,7 @@ mod turns;
 mod write;
 
 use crate::error::DomainError;
+use crate::feed::Feed;
 use crate::limits::{FAN_OUT, MAX_REPAIRS};
 use crate::store::Store;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -33,6 +34,7 @@ pub(crate) struct Rows {
     pub(crate) store: Arc<dyn Store>,
     /// Issues the stamps that order writes.
     pub(crate) clock: HybridClock,
+    pub(crate) feed: Arc<Feed>,
     repairs: Arc<Semaphore>,
     turns: Arc<Turns>,
     planted: PlantedBugs,
@@ -41,7 +43,8 @@ pub(crate) struct Rows {
 impl Rows {
     pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
         let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
-        Self { env, store, clock, repairs, turns: Arc::default(), planted }
+        let feed = Arc::new(Feed::new(env.clone(), store.clone(), planted));
+        Self { env, store, clock, feed, repairs, turns: Arc::default(), planted }
     }
 }
 

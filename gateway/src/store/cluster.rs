@@ -1,6 +1,7 @@
 //! [`Store`] over the real storage nodes. Each method is one call of `proto::fanout`, which implements quorums, retries and
 //! hedging.
 
+use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::{self, Beside};
 use super::{
@@ -52,6 +53,7 @@ pub struct ClusterStore {
     cluster: Arc<Cluster>,
     relay: Relay,
     k2v: Arc<K2v>,
+    feeds: ClusterFeeds,
     beside: Beside,
     /// The only node was of release 0.1, which can't store an object as one: not to be tried before this, in seconds.
     whole_from: AtomicU64,
@@ -72,7 +74,8 @@ impl ClusterStore {
     ) -> Self {
         let relay = Relay::new(cluster.clone(), relay, Arc::new(LateCalls::new(late_bytes)));
         let k2v = K2v::new(cluster.clone(), max_polls);
-        Self { cluster, relay, k2v, beside: Beside::default(), whole_from: AtomicU64::new(0) }
+        let feeds = ClusterFeeds::new(cluster.clone());
+        Self { cluster, relay, k2v, feeds, beside: Beside::default(), whole_from: AtomicU64::new(0) }
     }
 
     /// What `open` makes of the answer (at most `most` bytes) of the nearest node whose copy of a block is good; nodes found to
@@ -133,7 +136,7 @@ impl Asked {
     }
 }
 
-fn failed<R>(error: FanoutError<R>) -> StoreError {
+pub(super) fn failed<R>(error: FanoutError<R>) -> StoreError {
     let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
     if let FanoutError::NoQuorum { errors, .. } = &error {
         let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
@@ -248,8 +251,16 @@ impl Conditional for ConditionalCalls {
         self.0.prepare().await.map_err(conditional_failed)
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
-        self.0.write(rows).await.map_err(conditional_failed)
+    async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, ConditionalError> {
+        self.0.write(rows, events).await.map_err(conditional_failed)
+    }
+
+    fn receipt(&self) -> Option<Receipt> {
+        self.0.receipt()
     }
 
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError> {
@@ -261,6 +272,10 @@ impl Conditional for ConditionalCalls {
 impl Store for ClusterStore {
     fn k2v(&self) -> &dyn K2vStore {
         &*self.k2v
+    }
+
+    fn feeds(&self) -> &dyn FeedStore {
+        &self.feeds
     }
 
     fn partition_of(&self, place: &Hash) -> u16 {
@@ -293,7 +308,7 @@ impl Store for ClusterStore {
             Some(_) => Verdict::Reject,
             None => Verdict::Accept,
         };
-        match fanout::write(&self.cluster, place, WriteRows { mode, rows }, Bytes::new(), judge).await {
+        match fanout::write(&self.cluster, place, WriteRows::new(mode, rows), Bytes::new(), judge).await {
             Ok(_) => Ok(Wrote::Done),
             Err(FanoutError::Rejected { replies }) => {
                 Ok(Wrote::Outdated(replies.iter().filter_map(newest).max().unwrap_or_default()))
@@ -302,8 +317,14 @@ impl Store for ClusterStore {
         }
     }
 
-    async fn put_rows(&self, place: Hash, stamp: Stamp, rows: Vec<RowBytes>) -> Result<Put, StoreError> {
-        cas::put(&self.cluster, place, stamp, rows).await.map_err(failed)
+    async fn put_rows(
+        &self,
+        place: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError> {
+        cas::put(&self.cluster, place, stamp, rows, events).await.map_err(failed)
     }
 
     fn conditional(
@@ -357,11 +378,11 @@ impl Store for ClusterStore {
     async fn put_whole(
         &self,
         place: Hash,
-        rows: Vec<RowBytes>,
+        write: WriteRows,
         block: Hash,
         reference: RowBytes,
         envelope: Bytes,
-    ) -> Result<Option<Wrote>, StoreError> {
+    ) -> Result<Option<Put>, StoreError> {
         let layout = self.cluster.layout();
         let node_of = |place: &Hash| match &layout.write_sets(layout.partition_of(place)).ok()?[..] {
             [set] if set.len() == 1 => set.first().copied(),
@@ -372,10 +393,13 @@ impl Store for ClusterStore {
             return Ok(None);
         };
         let put = PutBlock { block, reference, reader: Some(node) };
-        let message = PutWhole { put, write: WriteRows { mode: WriteMode::Put, rows } };
+        let message = PutWhole { put, write };
         let body = Body::from(envelope);
         match self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await {
-            Ok((reply, _)) => Ok(Some(newest(&reply).map_or(Wrote::Done, Wrote::Outdated))),
+            Ok((reply, _)) => Ok(Some(match newest(&reply) {
+                Some(newest) => Put::Outdated { newest, tried: None },
+                None => Put::Done([reply.feed].into_iter().collect()),
+            })),
             Err(error) if error.maybe_done() => Err(StoreError::Unavailable(error.to_string())),
             Err(error) => {
                 if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {

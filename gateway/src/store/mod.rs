@@ -9,11 +9,13 @@
 
 use crate::error::DomainError;
 pub mod cluster;
+pub mod feed;
 pub mod items;
 mod local;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use feed::{FeedStore, Receipt};
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
 use hayloft_common::codec;
@@ -25,6 +27,7 @@ use hayloft_proto::cas::StepOutcome;
 pub use hayloft_proto::cas::{Put, Tried};
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
+    WriteRows,
 };
 use items::K2vStore;
 use std::ops::Range;
@@ -123,7 +126,14 @@ pub trait Conditional: Send + Sync {
     async fn prepare(&mut self) -> Result<StepOutcome, ConditionalError>;
 
     /// Writes the row and its companion rows, after the caller has found that the condition holds. One round trip.
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError>;
+    async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, ConditionalError>;
+
+    /// See [`hayloft_proto::cas::Operation::receipt`].
+    fn receipt(&self) -> Option<Receipt>;
 
     /// Makes a failed condition final. No message if the row is settled, otherwise a round trip to rewrite it.
     async fn fail(&mut self) -> Result<StepOutcome, ConditionalError>;
@@ -190,7 +200,13 @@ pub trait Store: Send + Sync + 'static {
     ) -> Result<Wrote, StoreError>;
 
     /// A plain write of rows of one partition, all stamped `stamp`. At least the first row must support conditional writes. One round trip.
-    async fn put_rows(&self, place: Hash, stamp: Stamp, rows: Vec<RowBytes>) -> Result<Put, StoreError>;
+    async fn put_rows(
+        &self,
+        place: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError>;
 
     /// Creates a conditional write of one row, with a ballot above `floor`. `wanted` is the part of the condition that nodes can check.
     /// `tried` is the refused plain write that it continues, if any.
@@ -227,11 +243,11 @@ pub trait Store: Send + Sync + 'static {
     async fn put_whole(
         &self,
         _place: Hash,
-        _rows: Vec<RowBytes>,
+        _write: WriteRows,
         _block: Hash,
         _reference: RowBytes,
         _envelope: Bytes,
-    ) -> Result<Option<Wrote>, StoreError> {
+    ) -> Result<Option<Put>, StoreError> {
         Ok(None)
     }
 
@@ -264,6 +280,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// The items of K2V.
     fn k2v(&self) -> &dyn K2vStore;
+
+    fn feeds(&self) -> &dyn FeedStore;
 }
 
 /// Encodes a row for a write.

@@ -7,6 +7,7 @@ use hayloft_common::cas::Wanted;
 use hayloft_common::env::{Clock, Env};
 use hayloft_common::hash::Hash;
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_gateway::store::feed::FeedStore;
 use hayloft_gateway::store::items::K2vStore;
 use hayloft_gateway::store::{
     Conditional, EarlyRow, Put, Replies, Store, StoreError, StoredRow, Tried, Wrote,
@@ -101,6 +102,10 @@ impl Store for Stopping {
         self.inner.k2v()
     }
 
+    fn feeds(&self) -> &dyn FeedStore {
+        self.inner.feeds()
+    }
+
     fn partition_of(&self, place: &Hash) -> u16 {
         self.inner.partition_of(place)
     }
@@ -118,8 +123,14 @@ impl Store for Stopping {
         self.inner.write_rows(place, mode, rows).await
     }
 
-    async fn put_rows(&self, place: Hash, stamp: Stamp, rows: Vec<RowBytes>) -> Result<Put, StoreError> {
-        self.inner.put_rows(place, stamp, rows).await
+    async fn put_rows(
+        &self,
+        place: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError> {
+        self.inner.put_rows(place, stamp, rows, events).await
     }
 
     fn conditional(

@@ -8,6 +8,7 @@ use hayloft_common::cas::{
 };
 use hayloft_common::schema::ObjectRow;
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_gateway::store::feed::Receipt;
 use hayloft_gateway::store::{Conditional, ConditionalError, StoreError, Tried};
 use hayloft_proto::cas::{CompanionRows, StepOutcome};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReleasePromises};
@@ -27,6 +28,7 @@ pub(super) struct Operation {
     along: CompanionRows,
     mark: Option<IdempotencyToken>,
     tries: u32,
+    receipt: Option<Receipt>,
 }
 
 impl Operation {
@@ -40,7 +42,7 @@ impl Operation {
         let along = CompanionRows::new(tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())));
         let mut proposer = Proposer::new(tried.and_then(|tried| tried.what.into_iter().next()));
         proposer.raise(floor);
-        Self { state, clock, read, wanted, proposer, along, mark: None, tries: 0 }
+        Self { state, clock, read, wanted, proposer, along, mark: None, tries: 0, receipt: None }
     }
 
     fn failed(&self, error: StoreError) -> ConditionalError {
@@ -64,7 +66,7 @@ impl Operation {
                 Next::Accept(what) => {
                     let (row, ballot) = (self.proposer.row().unwrap(), self.proposer.ballot());
                     let rows = self.along.stay(row, what, ballot, self.proposer.was_tried());
-                    self.accept(rows)?
+                    self.accept(rows, Vec::new())?
                 }
                 Next::Wait | Next::NoQuorum => {
                     return Err(self.failed(StoreError::Unavailable("too few replicas answer".into())));
@@ -131,16 +133,21 @@ impl Operation {
     }
 
     /// Second phase.
-    fn accept(&mut self, rows: Vec<RowBytes>) -> Result<Next, ConditionalError> {
+    fn accept(&mut self, rows: Vec<RowBytes>, events: Vec<RowBytes>) -> Result<Next, ConditionalError> {
         let state = self.state.clone();
         let mut state = state.lock();
         let ballot = self.proposer.ballot();
         let (base, lineage) = self.proposer.accept();
-        let message = AcceptRow { ballot, base, lineage: lineage.clone(), rows };
-        let sent = state.send("accept", move |replica| replica.accept(&message));
-        let mut next = Next::Wait;
-        for (node, reply) in sent.map_err(|e| self.failed(e))? {
+        let message = AcceptRow { ballot, base, lineage: lineage.clone(), rows, events };
+        let shard = self.read.partition_key.clone();
+        let sent = state.send("accept", move |replica| (replica.accept(&message), replica.marks(&shard)));
+        let (mut next, mut receipt) = (Next::Wait, Receipt::default());
+        for (node, (reply, marks)) in sent.map_err(|e| self.failed(e))? {
+            if reply == cas::AcceptReply::Accepted {
+                receipt.add(marks);
+            }
             next = self.proposer.on_accept(State::id(node), ballot, reply);
+            self.receipt = matches!(next, Next::Over(_)).then_some(receipt);
             if next != Next::Wait {
                 return Ok(next);
             }
@@ -203,13 +210,21 @@ impl Conditional for Operation {
         self.drive(Next::Again).await
     }
 
-    async fn write(&mut self, rows: Vec<RowBytes>) -> Result<StepOutcome, ConditionalError> {
+    fn receipt(&self) -> Option<Receipt> {
+        self.receipt
+    }
+
+    async fn write(
+        &mut self,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<StepOutcome, ConditionalError> {
         tokio::task::yield_now().await;
         assert_eq!(CasRow::decode(rows[0].table, &rows[0].bytes).unwrap().unwrap().stamp(), self.stamp());
         let next = match self.proposer.judged(Condition::Holds) {
             Next::Accept(_) => {
                 let rows = self.along.write(self.stamp(), rows);
-                self.accept(rows)?
+                self.accept(rows, events)?
             }
             next => next,
         };

@@ -11,18 +11,20 @@
 //! Everything is drawn from a seed. Out of scope: time; the protocol of K2V's replicas, of which there is one (`items`).
 
 mod conditional;
+mod feed;
 mod items;
 mod replica;
 mod workers;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::block;
 use hayloft_common::cas::{Sets, Try, Wanted};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::{ObjectRow, Row as _, place_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_common::{block, codec};
+use hayloft_gateway::store::feed::FeedStore;
 use hayloft_gateway::store::items::K2vStore;
 use hayloft_gateway::store::{
     Conditional, EarlyRow, Put, Replies, Store, StoreError, StoredRow, Tried, Wrote,
@@ -310,6 +312,10 @@ impl Store for Replicas {
         &self.items
     }
 
+    fn feeds(&self) -> &dyn FeedStore {
+        self
+    }
+
     fn partition_of(&self, place: &Hash) -> u16 {
         place.top16() >> (16 - BITS)
     }
@@ -328,13 +334,29 @@ impl Store for Replicas {
         Ok(Wrote::Outdated(answers.iter().filter_map(|(_, applied)| newest(applied)).max().unwrap()))
     }
 
-    async fn put_rows(&self, _: Hash, stamp: Stamp, rows: Vec<RowBytes>) -> Result<Put, StoreError> {
+    async fn put_rows(
+        &self,
+        _: Hash,
+        stamp: Stamp,
+        rows: Vec<RowBytes>,
+        events: Vec<RowBytes>,
+    ) -> Result<Put, StoreError> {
         let mut state = self.state.lock();
         let sets = Sets { sets: vec![state.nodes()], version: 1 };
-        let answers = state.write(WriteMode::Put, rows.clone())?;
-        let done = answers.iter().filter(|(_, applied)| applied.kept).count();
-        if done >= state.write_quorum() {
-            return Ok(Put::Done);
+        let shard =
+            codec::decode::<ObjectRow>(&rows[0].bytes).map(|row| row.partition_key()).unwrap_or_default();
+        let sent = rows.clone();
+        let answers = state.send("write_rows", move |replica| {
+            let applied = replica.write(WriteMode::Put, &sent)?;
+            replica.store_events(if applied.kept { &events } else { &[] });
+            Ok((applied, replica.marks(&shard)))
+        })?;
+        let answers =
+            answers.into_iter().map(|(i, answer)| answer.map(|(applied, marks)| ((i, applied), marks)));
+        let (answers, marks): (Vec<_>, Vec<_>) = answers.collect::<Result<_, StoreError>>()?;
+        let kept = || answers.iter().zip(&marks).filter(|((_, applied), _)| applied.kept);
+        if kept().count() >= state.write_quorum() {
+            return Ok(Put::Done(kept().map(|(_, marks)| *marks).collect()));
         }
         let mut account = vec![Try::new(stamp, sets); rows.len()];
         for (row, tried) in account.iter_mut().enumerate() {

@@ -4,9 +4,12 @@
 use bytes::Bytes;
 use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
+use hayloft_common::schema::feed::Marks;
 use hayloft_common::schema::{BlockRefRow, Row};
+use hayloft_common::stamp::Stamp;
 use hayloft_gateway::store::{StoreError, row_bytes};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
+use hayloft_proto::message::feed::{CountEvents, EventCount, EventPage, ReadEvents, Shard, Watched};
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, RowBytes,
     WriteMode,
@@ -95,6 +98,26 @@ impl Replica {
 
     pub(super) fn release(&self, ask: &ReleasePromises) {
         self.commit(|overlay| self.tables.release(overlay, ask)).unwrap();
+    }
+
+    pub(super) fn store_events(&self, events: &[RowBytes]) {
+        self.commit(|overlay| self.tables.store_events(overlay, events, 0)).unwrap();
+    }
+
+    pub(super) fn marks(&self, partition_key: &[u8]) -> Marks {
+        self.tables.feed_marks(&Overlay::new(&self.engine), partition_key).unwrap()
+    }
+
+    pub(super) fn read_events(&self, read: &ReadEvents) -> EventPage {
+        self.tables.read_events(&self.engine, read).unwrap()
+    }
+
+    pub(super) fn count_events(&self, count: &CountEvents) -> EventCount {
+        self.tables.count_events(&self.engine, count).unwrap()
+    }
+
+    pub(super) fn watched_value(&self, shard: Shard, watched: &Watched) -> Stamp {
+        self.tables.watched_value(&self.engine, shard, watched).unwrap()
     }
 
     pub(super) fn read_row(&self, ask: &ReadRow) -> Option<Vec<u8>> {

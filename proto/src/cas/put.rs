@@ -5,6 +5,7 @@ use super::Tried;
 use crate::calls::start_all;
 use crate::cluster::Cluster;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
+use crate::feed::Receipt;
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 use bytes::Bytes;
 use hayloft_common::cas::{Sets, Try};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub enum Put {
     /// Durable on a write quorum of each replica set.
-    Done,
+    Done(Receipt),
     /// Refused: a retry must be stamped above `newest`.
     ///
     /// If `tried` is `None`, no node stored the write, and it can simply be sent again. Otherwise another writer may have built on it.
@@ -64,8 +65,9 @@ pub async fn put(
     place: Hash,
     stamp: Stamp,
     rows: Vec<RowBytes>,
+    events: Vec<RowBytes>,
 ) -> Result<Put, FanoutError> {
-    let message = Arc::new(WriteRows { mode: WriteMode::Put, rows });
+    let message = Arc::new(WriteRows { mode: WriteMode::Put, rows, events });
     let all = message.rows.len();
     let mut account = Account { stamp, rows: Vec::new(), before: Vec::new() };
     for tries in 1..=MAX_EPOCH_RETRIES {
@@ -77,7 +79,7 @@ pub async fn put(
         let mut calls = start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new());
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
         let mut newest: Option<Stamp> = None;
-        let mut answered = 0;
+        let (mut answered, mut receipt) = (0, Receipt::default());
         while let Some((node, result)) =
             fanout::next_write(cluster, &mut calls, &nodes, newest.is_none()).await
         {
@@ -96,6 +98,7 @@ pub async fn put(
                         tracker.fail(node);
                     } else {
                         tracker.ok(node);
+                        receipt.add(reply.feed);
                     }
                 }
                 Err(error) => {
@@ -113,7 +116,7 @@ pub async fn put(
             // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
             if tracker.state() == QuorumState::Reached {
                 fanout::finish_in_background(cluster, calls, Vec::new(), 0, None);
-                return Ok(Put::Done);
+                return Ok(Put::Done(receipt));
             }
         }
         if let Some(newest) = newest.filter(|_| !moves.newer) {

@@ -77,6 +77,10 @@ impl Pool {
     }
 
     /// This node's id.
+    pub(crate) fn max_streams(&self) -> u32 {
+        self.inner.limits.max_streams
+    }
+
     pub fn local_id(&self) -> NodeId {
         self.inner.secure.local_id()
     }

@@ -187,7 +187,7 @@ async fn write(
 ) -> Result<Vec<usize>, RpcError> {
     let mut refused = Vec::new();
     loop {
-        let write = WriteRows { mode, rows: indexes.iter().map(|index| rows[*index].row.clone()).collect() };
+        let write = WriteRows::new(mode, indexes.iter().map(|index| rows[*index].row.clone()).collect());
         let (reply, _) = cluster.call_at(epoch, node, &write, Body::empty(), CALL_DEADLINE).await?;
         let known = refused.len();
         for (index, outcome) in std::mem::take(&mut indexes).into_iter().zip(reply.outcomes) {

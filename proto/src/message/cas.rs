@@ -11,6 +11,7 @@ use hayloft_common::crypt::Keys;
 use hayloft_common::layout::Partition;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::TableId;
+use hayloft_common::schema::feed::Marks;
 use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,36 @@ pub struct AcceptRow {
     /// The target row, stamped with the ballot, followed by companion rows of the same partition, which are merged. A companion with
     /// another stamp comes from an earlier attempt, or repeats existing state for replicas that may have missed it.
     pub rows: Vec<RowBytes>,
+    /// Rows of the change feed, which are stored if the replica accepts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<RowBytes>,
+}
+
+/// An [`AcceptReply`] with the marks of the shard's change feed. The first two variants are what nodes of release 0.2 send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcceptRowReply {
+    Accepted,
+    Refused { above: Stamp },
+    AcceptedWithFeed(Marks),
+}
+
+impl AcceptRowReply {
+    pub fn new(reply: AcceptReply, marks: Marks) -> Self {
+        match reply {
+            AcceptReply::Accepted if marks.is_zero() => Self::Accepted,
+            AcceptReply::Accepted => Self::AcceptedWithFeed(marks),
+            AcceptReply::Refused { above } => Self::Refused { above },
+        }
+    }
+
+    /// The reply, and the marks if it is an acceptance.
+    pub fn split(self) -> (AcceptReply, Option<Marks>) {
+        match self {
+            Self::Accepted => (AcceptReply::Accepted, Some(Marks::default())),
+            Self::AcceptedWithFeed(marks) => (AcceptReply::Accepted, Some(marks)),
+            Self::Refused { above } => (AcceptReply::Refused { above }, None),
+        }
+    }
 }
 
 /// Releases the promises for ballots that the proposer has not used and never will.
@@ -76,12 +107,13 @@ pub struct Promises {
 }
 
 fn seal_accept(accept: &AcceptRow, keys: &Keys) -> Result<Option<AcceptRow>, CodecError> {
-    let AcceptRow { ballot, base, lineage, rows } = accept;
+    let AcceptRow { ballot, base, lineage, rows, events } = accept;
     Ok(Some(AcceptRow {
         ballot: *ballot,
         base: *base,
         lineage: lineage.clone(),
         rows: seal_rows(keys, rows)?,
+        events: seal_rows(keys, events)?,
     }))
 }
 
@@ -109,6 +141,6 @@ fn open_prepare(
 }
 
 message!(PrepareRow => PrepareRowReply, 10, Small, epoch: true, from: Layout, seal: seal_prepare, open: open_prepare);
-message!(AcceptRow => AcceptReply, 11, Small, epoch: true, from: Layout, seal: seal_accept);
+message!(AcceptRow => AcceptRowReply, 11, Small, epoch: true, from: Layout, seal: seal_accept);
 message!(ReleasePromises => (), 12, Small, epoch: false, from: Layout);
 message!(ReadPromises => Promises, 13, Small, epoch: true, from: Layout);

@@ -7,6 +7,7 @@
 pub mod block;
 pub mod bridge;
 pub mod cas;
+pub mod feed;
 pub mod k2v;
 pub mod membership;
 mod newer;

@@ -3,6 +3,7 @@
 use super::message;
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::{Keys, Rejection};
+use hayloft_common::schema::feed::Marks;
 use hayloft_common::schema::{TableId, control_partition_key, sort_key};
 use hayloft_common::sealing::{End, Opener, RejectedRow, Requested, seal_row};
 use hayloft_common::stamp::Stamp;
@@ -30,6 +31,16 @@ pub enum WriteMode {
 pub struct WriteRows {
     pub mode: WriteMode,
     pub rows: Vec<RowBytes>,
+    /// Rows of the change feed, which are stored if and only if `rows` are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub events: Vec<RowBytes>,
+}
+
+impl WriteRows {
+    /// A write without events.
+    pub fn new(mode: WriteMode, rows: Vec<RowBytes>) -> Self {
+        Self { mode, rows, events: Vec::new() }
+    }
 }
 
 /// What became of one row.
@@ -47,6 +58,9 @@ pub enum RowOutcome {
 pub struct WriteRowsReply {
     /// One for each row, in order.
     pub outcomes: Vec<RowOutcome>,
+    /// The marks of the shard's change feed, if a gateway wrote objects or events.
+    #[serde(default, skip_serializing_if = "Marks::is_zero")]
+    pub feed: Marks,
 }
 
 /// One row with its detail.
@@ -154,7 +168,8 @@ pub(super) fn seal_rows(keys: &Keys, rows: &[RowBytes]) -> Result<Vec<RowBytes>,
 }
 
 pub(super) fn seal_write(write: &WriteRows, keys: &Keys) -> Result<Option<WriteRows>, CodecError> {
-    Ok(Some(WriteRows { mode: write.mode, rows: seal_rows(keys, &write.rows)? }))
+    let WriteRows { mode, rows, events } = write;
+    Ok(Some(WriteRows { mode: *mode, rows: seal_rows(keys, rows)?, events: seal_rows(keys, events)? }))
 }
 
 pub(super) fn one_row(read: &ReadRow) -> Requested<'_> {

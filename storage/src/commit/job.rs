@@ -10,6 +10,7 @@ use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::TableId;
+use hayloft_common::schema::feed::Marks;
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::k2v::K2vInsert;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -19,6 +20,9 @@ use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
 pub struct Job {
     pub(super) mode: WriteMode,
     pub(super) rows: Vec<RowBytes>,
+    pub(super) events: Vec<RowBytes>,
+    /// The partition key of the objects or events that a client's write changes, and who sent it.
+    pub(super) feed: Option<(Vec<u8>, Sender)>,
     pub(super) entries: Batch,
     pub(super) step: Option<Step>,
     /// Refuse the whole job if this node holds a tombstone for one of its live block references.
@@ -28,6 +32,13 @@ pub struct Job {
     pub(super) has_redo: bool,
     /// The cluster time of the client's request, against which object locks are checked.
     pub(super) asked_ms: Option<u64>,
+}
+
+/// Whether the gateway that sent a write can record its events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sender {
+    KnowsFeeds,
+    TooOld,
 }
 
 /// An action that depends on the stored state at the time when the job runs.
@@ -64,6 +75,8 @@ pub(super) enum Step {
     /// Adopt another replica's promises; delete promises that are unchanged and no longer needed.
     Adopt(Vec<(Bytes, Bytes)>),
     ForgetPromises(Vec<(Bytes, Bytes)>),
+    /// Delete events of change feeds, by their stored keys.
+    DropEvents(Vec<Bytes>),
     /// Write K2V items, each with a new dot.
     InsertK2v {
         bucket: BucketId,
@@ -74,13 +87,15 @@ pub(super) enum Step {
 impl Job {
     /// Rows of any tables.
     pub fn rows(request: WriteRows) -> Self {
-        Self::new(request.mode, request.rows, Batch::new())
+        Self { events: request.events, ..Self::new(request.mode, request.rows, Batch::new()) }
     }
 
     fn new(mode: WriteMode, rows: Vec<RowBytes>, entries: Batch) -> Self {
         Self {
             mode,
             rows,
+            events: Vec::new(),
+            feed: None,
             entries,
             step: None,
             refuse_deleted: false,
@@ -97,12 +112,12 @@ impl Job {
     /// Commits a stored block: its references, its index entry, and optionally the rows of the object that consists of it. If this node
     /// holds a tombstone for one of the references, nothing is written, and [`Outcome::refused`] lists the block.
     pub fn block(request: WriteRows, index: Batch) -> Self {
-        Self { refuse_deleted: true, ..Self::new(request.mode, request.rows, index) }
+        Self { refuse_deleted: true, entries: index, ..Self::rows(request) }
     }
 
     /// As [`Job::block`] for references alone.
     pub fn references(references: Vec<RowBytes>) -> Self {
-        Self::block(WriteRows { mode: WriteMode::Merge, rows: references }, Batch::new())
+        Self::block(WriteRows::new(WriteMode::Merge, references), Batch::new())
     }
 
     /// Adds entries to the job.
@@ -116,6 +131,17 @@ impl Job {
     #[must_use]
     pub fn asked_at(self, ms: Option<u64>) -> Self {
         Self { asked_ms: ms, ..self }
+    }
+
+    /// Makes the job report the marks of a change feed in [`Outcome::feed`]. It fails if that feed is open and the sender is too old.
+    #[must_use]
+    pub fn with_feed(self, feed: Option<(Vec<u8>, Sender)>) -> Self {
+        Self { feed, ..self }
+    }
+
+    /// Deletes the events at these stored keys, if their feed's marks allow it.
+    pub fn drop_events(keys: Vec<Bytes>) -> Self {
+        Self::step(Step::DropEvents(keys))
     }
 
     /// Skips the sync of the engine, because the rows are already durable in a redo record next to a block (`write_ahead.rs`).
@@ -218,14 +244,19 @@ impl Job {
             Some(Step::Correct(correction)) => correction.len() * 64,
             Some(Step::Release { .. } | Step::Relocate { .. }) => 128,
             Some(Step::Prepare(_) | Step::ReleasePromises(_)) => 1024,
-            Some(Step::Accept(accept)) => 1024 + accept.rows.iter().map(|r| r.bytes.len()).sum::<usize>(),
+            Some(Step::Accept(accept)) => 1024 + rows_bytes(&accept.rows) + rows_bytes(&accept.events),
+            Some(Step::DropEvents(keys)) => keys.iter().map(Bytes::len).sum(),
             Some(Step::Adopt(entries) | Step::ForgetPromises(entries)) => {
                 entries.iter().map(|(key, value)| key.len() + value.len()).sum()
             }
             None => 0,
         };
-        self.rows.iter().map(|r| r.bytes.len()).sum::<usize>() + self.entries.bytes() + step
+        rows_bytes(&self.rows) + rows_bytes(&self.events) + self.entries.bytes() + step
     }
+}
+
+fn rows_bytes(rows: &[RowBytes]) -> usize {
+    rows.iter().map(|row| row.bytes.len()).sum()
 }
 
 fn write_bytes(write: &K2vInsert) -> usize {
@@ -252,6 +283,8 @@ pub struct Outcome {
     /// [`Job::prepare`], [`Job::accept`].
     pub prepared: Option<PrepareRowReply>,
     pub accepted: Option<AcceptReply>,
+    /// [`Job::with_feed`]: the marks under which the job ran.
+    pub feed: Marks,
 }
 
 impl Outcome {

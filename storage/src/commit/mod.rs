@@ -23,9 +23,11 @@
 mod job;
 mod queue;
 mod stats;
+mod watchers;
 mod writer;
 
-pub use job::{CommitError, Job, Outcome};
+pub use job::{CommitError, Job, Outcome, Sender};
 pub use queue::{CommitQueue, Config};
 pub use stats::StatsNow;
+pub use watchers::{Watcher, Watchers};
 pub use writer::EpochSource;

@@ -2,6 +2,7 @@
 
 use super::job::{CommitError, Job, Outcome};
 use super::stats::{Stats, StatsNow};
+use super::watchers::Watchers;
 use super::writer::{EpochSource, Waiting, Writer};
 use crate::k2v::K2v;
 use crate::meta::{Batch, Engine};
@@ -39,6 +40,7 @@ pub struct CommitQueue {
     max_bytes: usize,
     stats: Arc<Stats>,
     k2v: Arc<K2v>,
+    watchers: Arc<Watchers>,
 }
 
 impl CommitQueue {
@@ -54,15 +56,28 @@ impl CommitQueue {
         let max_bytes = config.queue_bytes.clamp(1, u32::MAX as usize >> 4);
         let stats = Arc::new(Stats::default());
         let k2v = Arc::new(K2v::new(env.clone()));
-        let owner =
-            Owner { env: env.clone(), engine, tables, config, epoch, stats: stats.clone(), k2v: k2v.clone() };
+        let watchers = Arc::new(Watchers::default());
+        let owner = Owner {
+            env: env.clone(),
+            engine,
+            tables,
+            config,
+            epoch,
+            stats: stats.clone(),
+            k2v: k2v.clone(),
+            watchers: watchers.clone(),
+        };
         env.spawn("commit", owner.run(waiting));
-        Self { jobs, bytes: Arc::new(Semaphore::new(max_bytes)), max_bytes, stats, k2v }
+        Self { jobs, bytes: Arc::new(Semaphore::new(max_bytes)), max_bytes, stats, k2v, watchers }
     }
 
     /// The K2V change log and watchers, which are updated when items are committed.
     pub fn k2v(&self) -> &Arc<K2v> {
         &self.k2v
+    }
+
+    pub fn watchers(&self) -> &Arc<Watchers> {
+        &self.watchers
     }
 
     /// Queues `job` and waits until it is durable. Once queued it is carried out even if the caller goes away.
@@ -96,6 +111,7 @@ struct Owner {
     epoch: EpochSource,
     stats: Arc<Stats>,
     k2v: Arc<K2v>,
+    watchers: Arc<Watchers>,
 }
 
 impl Owner {
@@ -116,6 +132,7 @@ impl Owner {
                 epoch: self.epoch.clone(),
                 stats: self.stats.clone(),
                 k2v: self.k2v.clone(),
+                watchers: self.watchers.clone(),
             };
             // `work` is dropped unfinished only when the node stops. That closes the reply channels, so callers get `Stopped`.
             let fsync = self.config.fsync;

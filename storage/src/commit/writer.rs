@@ -1,7 +1,8 @@
 //! Applies a group of jobs in order, writes them as one batch, and answers all.
 
-use super::job::{CommitError, Job, Outcome, Step};
+use super::job::{CommitError, Job, Outcome, Sender, Step};
 use super::stats::Stats;
+use super::watchers::Watchers;
 use crate::k2v::K2v;
 use crate::meta::{Batch, Engine, MetaError, Space};
 use crate::tables::queue::{self, Entry, Work};
@@ -10,6 +11,7 @@ use hayloft_common::cas::AcceptReply;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::k2v::WriterId;
+use hayloft_common::schema::feed::Marks;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -34,6 +36,7 @@ pub(super) struct Writer {
     pub(super) epoch: EpochSource,
     pub(super) stats: Arc<Stats>,
     pub(super) k2v: Arc<K2v>,
+    pub(super) watchers: Arc<Watchers>,
 }
 
 impl Writer {
@@ -50,7 +53,12 @@ impl Writer {
             callers.push((answer, permit));
         }
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
-            self.commit(overlay.into_batch())?;
+            let batch = overlay.into_batch();
+            let concerned = self.watchers.concerned(&batch);
+            self.commit(batch)?;
+            for watchers in concerned {
+                watchers.send_replace(());
+            }
             self.k2v.committed(&numbered);
             Ok(())
         });
@@ -79,9 +87,10 @@ impl Writer {
         if job.epoch.is_some_and(|epoch| epoch != (self.epoch)()) {
             return Err(CommitError::StaleEpoch);
         }
+        let feed = self.feed_marks(overlay, &job)?;
         overlay.asked_at(job.asked_ms);
         let applied = self.tables.apply(overlay, job.mode, &job.rows, self.now_ms)?;
-        let mut outcome = Outcome { rows: applied.outcomes, ..Outcome::default() };
+        let mut outcome = Outcome { rows: applied.outcomes, feed, ..Outcome::default() };
         if job.refuse_deleted && !applied.refused.is_empty() {
             overlay.discard();
             return Ok(Outcome { refused: applied.refused, ..outcome });
@@ -92,6 +101,7 @@ impl Writer {
         overlay.extend(job.entries);
         let done = self.missing(overlay, applied.referred).and_then(|missing| {
             outcome.missing = missing;
+            self.tables.store_events(overlay, &job.events, self.now_ms)?;
             job.step.map_or(Ok(()), |step| self.step(overlay, step, &mut outcome))
         });
         match done {
@@ -102,6 +112,17 @@ impl Writer {
             }
         }
         Ok(outcome)
+    }
+
+    /// An old gateway is refused, because it would acknowledge a write that has no event. It could not decode marks either.
+    fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Marks, TablesError> {
+        let Some((partition_key, sender)) = &job.feed else { return Ok(Marks::default()) };
+        let marks = self.tables.feed_marks(overlay, partition_key)?;
+        match sender {
+            Sender::KnowsFeeds => Ok(marks),
+            Sender::TooOld if marks.is_open() => Err(TablesError::EventsMissing),
+            Sender::TooOld => Ok(Marks::default()),
+        }
     }
 
     /// Returns the referenced blocks that have no index entry, and queues them to be fetched.
@@ -149,6 +170,7 @@ impl Writer {
                 let next_dot = &mut |above: &dyn Fn(WriterId) -> u64| self.k2v.next_dot(above);
                 outcome.inserted = self.tables.insert_k2v(overlay, bucket, writes, next_dot, self.now_ms)?;
             }
+            Step::DropEvents(keys) => self.tables.drop_events(overlay, &keys)?,
             Step::Correct(correction) => self.tables.correct(overlay, &correction)?,
             Step::Done(finished) => {
                 for (key, entry) in finished {

@@ -18,6 +18,7 @@ impl From<TablesError> for RpcError {
             TablesError::Row(_)
             | TablesError::TooLarge { .. }
             | TablesError::NotCasTable(_)
+            | TablesError::EventsMissing
             | TablesError::NotOfBallot => Self::bad_request(error.to_string()),
             TablesError::Locked { .. } => Self::remote(RemoteCode::Locked, error.to_string()),
             TablesError::Damaged { .. } | TablesError::DamagedEntry { .. } => {

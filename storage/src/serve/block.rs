@@ -8,7 +8,7 @@
 
 use super::{Answer, Request, Service, reply};
 use crate::blocks::{BlockError, Location, Purpose};
-use crate::commit::Job;
+use crate::commit::{Job, Sender};
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
 use crate::workers::repair::read_ahead;
@@ -30,7 +30,7 @@ use hayloft_proto::message::block::{
     ReferBlocksReply, ReportBlock,
 };
 use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead};
-use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows, WriteRowsReply};
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows, WriteRowsReply};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,11 +51,11 @@ impl Service {
     }
 
     pub(super) async fn put_whole(&self, request: Request<PutWhole>) -> Answer {
-        let Request { epoch, message: PutWhole { put, write }, body, .. } = request;
+        let Request { epoch, message: PutWhole { put, write }, body, peer, .. } = request;
         self.check_put(&put)?;
-        self.check_rows(&write.rows)?;
+        let feed = self.check_write(peer, &write.rows, &write.events)?;
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
-        reply(&WriteRowsReply { outcomes: self.keep_block(epoch, put, Some(write), envelope).await? })
+        reply(&self.keep_block(epoch, put, Some((write, feed)), envelope).await?)
     }
 
     /// As [`Service::put_block`], and also relays the block to the nodes in `others` if the memory budget allows. The reply does not wait
@@ -91,14 +91,15 @@ impl Service {
         &self,
         epoch: u64,
         PutBlock { block, reference, reader }: PutBlock,
-        object: Option<WriteRows>,
+        object: Option<(WriteRows, Option<(Vec<u8>, Sender)>)>,
         envelope: Bytes,
-    ) -> Result<Vec<RowOutcome>, RpcError> {
+    ) -> Result<WriteRowsReply, RpcError> {
         let mut guard = self.node.blocks.checkpoints.begin();
         let _shared = self.node.blocks.locks.of(&block).read().await;
         let writes_redo = self.node.blocks.store.syncs()
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
-        let mut write = object.unwrap_or(WriteRows { mode: WriteMode::Merge, rows: Vec::with_capacity(1) });
+        let (mut write, feed) =
+            object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
         let mut put = None;
@@ -124,7 +125,7 @@ impl Service {
                 if writes_redo { guard.job(&location, job) } else { job }
             }
         };
-        let mut done = self.node.rows.submit_at(epoch, job).await?;
+        let mut done = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
         refuse_deleted(&done.refused)?;
         if done.is_written() {
             guard.committed();
@@ -136,7 +137,7 @@ impl Service {
             }
         }
         done.rows.truncate(rows);
-        Ok(done.rows)
+        Ok(WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
     pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> Answer {

@@ -5,11 +5,10 @@ use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
 use crate::node::Rows;
 use crate::tables::promise;
-use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::message::cas::{AcceptRow, PrepareRow, ReadPromises, ReleasePromises};
+use hayloft_proto::message::cas::{AcceptRow, AcceptRowReply, PrepareRow, ReadPromises, ReleasePromises};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 
 /// The maximum number of ballots in one release request.
@@ -33,16 +32,19 @@ impl Service {
     }
 
     pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> Answer {
-        let Request { epoch, message, .. } = request;
-        self.check_rows(&message.rows)?;
+        let Request { epoch, message, peer, .. } = request;
+        let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.node.rows.metadata_space.check()?;
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
-            let rows = WriteRows { mode: WriteMode::Merge, rows: message.rows };
+            let rows = WriteRows::new(WriteMode::Merge, message.rows);
             self.node.rows.submit_at(epoch, Job::rows(rows)).await?;
-            return reply(&AcceptReply::Accepted);
+            return reply(&AcceptRowReply::Accepted);
         }
-        let done = self.node.rows.submit_at(epoch, Job::accept(message).asked_at(self.asked_ms())).await?;
-        reply(&done.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?)
+        let job = Job::accept(message).with_feed(feed).asked_at(self.asked_ms());
+        let done = self.node.rows.submit_at(epoch, job).await?;
+        let accepted =
+            done.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?;
+        reply(&AcceptRowReply::new(accepted, done.feed))
     }
 
     pub(super) async fn release_promises(

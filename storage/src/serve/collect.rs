@@ -56,7 +56,7 @@ impl Service {
         let rows: Vec<RowBytes> =
             rows.into_iter().map(|bytes| RowBytes { table, bytes: bytes.into_vec() }).collect();
         let sent = rows.clone();
-        self.node.rows.submit_at(epoch, Job::rows(WriteRows { mode: WriteMode::Merge, rows })).await?;
+        self.node.rows.submit_at(epoch, Job::rows(WriteRows::new(WriteMode::Merge, rows))).await?;
         let tables = self.node.rows.plane()?.tables;
         let held = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();
@@ -106,7 +106,7 @@ impl Service {
                     Kind::DropParts => MESSAGE_LIFETIME,
                     Kind::CheckRef => MESSAGE_LIFETIME.min(uncommitted_age / 2),
                     // Each node must do this work itself.
-                    Kind::CheckBlock | Kind::Collect => continue,
+                    Kind::CheckBlock | Kind::Collect | Kind::DropEvents => continue,
                 };
                 let age = now_ms.checked_sub(entry.queued_ms).map(Duration::from_millis);
                 if age.is_some_and(|age| age >= least) {

@@ -7,6 +7,7 @@ mod block;
 mod bridge;
 mod cas;
 mod collect;
+mod feed;
 mod k2v;
 mod membership;
 mod operate;
@@ -16,7 +17,8 @@ mod roster;
 mod sync;
 mod table;
 
-use crate::limits::{K2V_LATE_BYTES, PASSED_ON};
+use crate::leases::Leases;
+use crate::limits::{K2V_LATE_BYTES, MAX_WATCHERS, PASSED_ON};
 use crate::node::Node;
 use crate::workers::Background;
 use async_trait::async_trait;
@@ -49,6 +51,8 @@ pub struct Service {
     /// Held while a corrupt row is being replaced.
     repairing_row: Arc<Semaphore>,
     gateways: Directory,
+    watch_slots: Semaphore,
+    leases: Leases,
 }
 
 /// A request and the layout epoch at which it was admitted. Its writes must commit at that epoch.
@@ -103,6 +107,12 @@ answers! {
         AcceptRow => accept_row,
         ReleasePromises => release_promises,
         ReadPromises => read_promises,
+    }
+    feed {
+        ReadEvents => read_events,
+        CountEvents => count_events,
+        AwaitChange => await_change,
+        UseLease => use_lease,
     }
     k2v {
         InsertK2v => insert_k2v,
@@ -178,6 +188,8 @@ impl Service {
             passed_on: Arc::new(Semaphore::new(PASSED_ON)),
             repairing_row: Arc::new(Semaphore::new(1)),
             gateways: Directory::default(),
+            watch_slots: Semaphore::new(MAX_WATCHERS),
+            leases: Leases::default(),
         }
     }
 

@@ -45,7 +45,7 @@ async fn replace(node: &Node, row: &ReadRow) -> Result<bool, RpcError> {
         // If this peer has no copy or fails, try the next.
         let Ok(Some(bytes)) = copy.map(|(reply, _)| reply.row) else { continue };
         let rows = vec![RowBytes { table: row.table, bytes: bytes.into_vec() }];
-        node.rows.submit_at(layout.epoch, Job::rows(WriteRows { mode: WriteMode::Merge, rows })).await?;
+        node.rows.submit_at(layout.epoch, Job::rows(WriteRows::new(WriteMode::Merge, rows))).await?;
         let row = row.clone();
         let read = move |rows: &Rows| Ok(tables.read_row(&*rows.engine.snapshot(), &row)?);
         if !is_damaged(&node.rows.blocking(read).await) {

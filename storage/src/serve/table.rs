@@ -2,14 +2,15 @@
 
 use super::repair_row::is_damaged;
 use super::{Answer, Request, Service, reply};
-use crate::commit::Job;
+use crate::commit::{Job, Sender};
 use crate::node::Rows;
 use crate::tables::{Tables, with_row};
 use hayloft_common::codec;
 use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::Row as _;
+use hayloft_common::schema::{Row as _, TableId};
 use hayloft_common::sealing::Sealable as _;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Senders;
@@ -21,14 +22,16 @@ use serde_bytes::ByteBuf;
 impl Service {
     pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> Answer {
         let Request { epoch, message, peer, .. } = request;
-        if message.mode == WriteMode::Put {
+        if message.mode == WriteMode::Put || !message.events.is_empty() {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
         }
-        self.check_rows(&message.rows)?;
+        let feed = self.check_write(peer, &message.rows, &message.events)?;
+        // Merged rows are copies, whose writes have their events already.
+        let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.node.rows.metadata_space.check()?;
-        let job = Job::rows(message).asked_at(self.asked_ms());
+        let job = Job::rows(message).with_feed(feed).asked_at(self.asked_ms());
         let done = self.node.rows.submit_at(epoch, job).await?;
-        reply(&WriteRowsReply { outcomes: done.rows })
+        reply(&WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
     /// The current cluster time, against which the expiry of object locks is checked.
@@ -38,18 +41,38 @@ impl Service {
         judges.then(|| self.node.env.wall_millis().saturating_add_signed(ahead))
     }
 
-    /// Checks that every row belongs to a partition that this node serves, and is sealed under the newest key generation.
+    /// Checks the rows and events of a write. Returns the argument of [`Job::with_feed`].
+    pub(super) fn check_write(
+        &self,
+        peer: NodeId,
+        rows: &[RowBytes],
+        events: &[RowBytes],
+    ) -> Result<Option<(Vec<u8>, Sender)>, RpcError> {
+        if events.iter().any(|event| event.table != TableId::Feed) {
+            return Err(RpcError::bad_request("an event must be a row of the change feed"));
+        }
+        let mut shard = None;
+        for row in rows.iter().chain(events) {
+            let partition_key = self.check_row(row)?;
+            if shard.is_none() && matches!(row.table, TableId::Object | TableId::Feed) {
+                shard = Some(partition_key);
+            }
+        }
+        let is_old = || self.node.control.cluster.releases().is_old_gateway(peer);
+        Ok(shard.map(|shard| (shard, if is_old() { Sender::TooOld } else { Sender::KnowsFeeds })))
+    }
+
+    /// Checks that a row belongs to a partition that this node serves, and is sealed under the newest key generation. Returns its
+    /// partition key.
     ///
     /// Once all nodes know a generation, no row of an earlier one can be added or restamped, so a rotation that has sealed all existing
     /// rows again is complete (`common/docs/encryption.md`, "Conversion and rotation").
-    pub(super) fn check_rows(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
-        for row in rows {
-            let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
-            let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;
-            self.node.control.check_place(&Hash::of(&key))?;
-            generation.map_or(Ok(()), |generation| self.check_generation(generation))?;
-        }
-        Ok(())
+    fn check_row(&self, row: &RowBytes) -> Result<Vec<u8>, RpcError> {
+        let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
+        let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;
+        self.node.control.check_place(&Hash::of(&key))?;
+        generation.map_or(Ok(()), |generation| self.check_generation(generation))?;
+        Ok(key)
     }
 
     pub(super) fn check_generation(&self, generation: Generation) -> Result<(), RpcError> {

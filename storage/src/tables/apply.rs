@@ -117,7 +117,11 @@ impl Tables {
     ) -> Result<(Done, Vec<u8>), TablesError> {
         new.validate()?;
         let partition_key = new.partition_key();
-        let key = self.key(&partition_key, &new.sort_key());
+        let sort_key = new.sort_key();
+        if R::TABLE == TableId::Feed && self.is_dropped(overlay, &partition_key, &sort_key)? {
+            return Ok((Done { outcome: RowOutcome::Written, live: None }, partition_key));
+        }
+        let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
         let came_live = new.is_live();
         let arrival = new.work_on_arrival();

@@ -90,7 +90,7 @@ impl Tables {
         accept: &AcceptRow,
         now_ms: u64,
     ) -> Result<AcceptReply, TablesError> {
-        let AcceptRow { ballot, base, lineage, rows } = accept;
+        let AcceptRow { ballot, base, lineage, rows, events } = accept;
         let (first, others) = rows.split_first().ok_or(TablesError::NotOfBallot)?;
         let row = CasRow::decode(first.table, &first.bytes).map_err(RowError::from)?;
         let row = row.ok_or(TablesError::NotCasTable(first.table))?;
@@ -118,6 +118,7 @@ impl Tables {
             };
         }
         save(overlay, key, &acceptor);
+        self.store_events(overlay, events, now_ms)?;
         Ok(reply)
     }
 

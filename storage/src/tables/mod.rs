@@ -17,6 +17,7 @@ mod apply;
 pub mod compare;
 pub mod conditional;
 pub mod counters;
+pub mod feed;
 pub mod fingerprint;
 pub mod k2v;
 pub mod key;
@@ -94,6 +95,10 @@ macro_rules! with_row {
                 type $row = rows::SettingsRow;
                 $call
             }
+            Id::Feed => {
+                type $row = rows::FeedRow;
+                $call
+            }
         }
     }};
 }
@@ -120,6 +125,10 @@ pub enum TablesError {
     NotOfBallot,
     #[error("{why}")]
     Locked { why: String },
+    #[error(
+        "the bucket has a change feed, and this gateway is too old to record events: upgrade the gateway"
+    )]
+    EventsMissing,
     #[error(transparent)]
     Meta(#[from] MetaError),
 }

@@ -40,6 +40,12 @@ pub enum Work {
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
     },
+    /// The events of a change feed may be deleted up to this date.
+    DropEvents {
+        #[serde(with = "serde_bytes")]
+        partition_key: Vec<u8>,
+        until: u64,
+    },
 }
 
 /// The kinds of work, by the first byte of their keys; never reused for another kind.
@@ -51,11 +57,18 @@ pub enum Kind {
     CheckBlock = 3,
     CheckRef = 4,
     Collect = 5,
+    DropEvents = 6,
 }
 
 impl Kind {
-    pub const ALL: [Self; 5] =
-        [Self::DropVersion, Self::DropParts, Self::CheckBlock, Self::CheckRef, Self::Collect];
+    pub const ALL: [Self; 6] = [
+        Self::DropVersion,
+        Self::DropParts,
+        Self::CheckBlock,
+        Self::CheckRef,
+        Self::Collect,
+        Self::DropEvents,
+    ];
 
     /// All entries of the kind.
     pub fn range(self) -> KeyRange {
@@ -77,6 +90,7 @@ impl Work {
             Self::CheckBlock { .. } => Kind::CheckBlock,
             Self::CheckRef { .. } => Kind::CheckRef,
             Self::Collect { .. } => Kind::Collect,
+            Self::DropEvents { .. } => Kind::DropEvents,
         }
     }
 
@@ -86,6 +100,7 @@ impl Work {
             Self::DropParts { upload, .. } => upload.as_bytes().to_vec(),
             Self::CheckBlock { block } => block.as_bytes().to_vec(),
             Self::CheckRef { block, version } => [&block.0[..], version.as_bytes()].concat(),
+            Self::DropEvents { partition_key, .. } => partition_key.clone(),
             Self::Collect { table, key } => {
                 let mut id = vec![u8::from(*table)];
                 id.extend_from_slice(&Hash::of(key).0[..16]);

@@ -10,8 +10,8 @@ use super::locks::{self, Others};
 use super::queue::Work;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{
-    AdminTokenRow, AliasRow, BlockOwner, BlockRefRow, BucketRow, FloorRow, K2vItemRow, KeyRow, ManifestRow,
-    ObjectData, ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow,
+    AdminTokenRow, AliasRow, BlockOwner, BlockRefRow, BucketRow, FeedRow, FloorRow, K2vItemRow, KeyRow,
+    ManifestRow, ObjectData, ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow,
 };
 
 /// A change of what an index shard counts.
@@ -231,6 +231,17 @@ impl React for AdminTokenRow {}
 impl React for ManifestRow {}
 impl React for FloorRow {}
 impl React for SettingsRow {}
+
+impl React for FeedRow {
+    fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
+        let dropped = |row: &Self| row.marks().map_or(0, |marks| marks.dropped);
+        let until = dropped(new);
+        if until <= old.map_or(0, dropped) {
+            return Vec::new();
+        }
+        vec![Work::DropEvents { partition_key: new.partition_key(), until }]
+    }
+}
 
 impl React for K2vItemRow {
     fn counts(&self) -> Counts {

@@ -146,7 +146,7 @@ pub(crate) async fn put_on(node: &Arc<Node>, hash: Hash, envelope: Bytes) {
 
 /// Deletes the reference of a block on a node.
 pub(crate) async fn drop_reference(node: &Arc<Node>, hash: Hash) {
-    let message = WriteRows { mode: WriteMode::Merge, rows: vec![reference(hash, true)] };
+    let message = WriteRows::new(WriteMode::Merge, vec![reference(hash, true)]);
     node.control.cluster.call(node.id, &message, Body::empty(), Duration::from_secs(20)).await.unwrap();
 }
 

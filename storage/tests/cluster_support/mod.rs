@@ -215,7 +215,7 @@ impl TestCluster {
     /// Writes rows of one partition as a client does.
     pub(crate) async fn put<R: Row>(&self, rows: &[R]) {
         let place = Hash::of(&rows[0].partition_key());
-        let write = WriteRows { mode: WriteMode::Put, rows: rows.iter().map(row_bytes).collect() };
+        let write = WriteRows::new(WriteMode::Put, rows.iter().map(row_bytes).collect());
         let judge = |reply: &WriteRowsReply| {
             let written = reply.outcomes.iter().all(|o| *o == RowOutcome::Written);
             if written { Verdict::Accept } else { Verdict::Reject }

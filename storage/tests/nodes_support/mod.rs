@@ -220,7 +220,7 @@ impl Nodes {
                 eprintln!("block {n}: {error}");
                 return false;
             }
-            let put = WriteRows { mode: WriteMode::Put, rows: vec![encoded(&row)] };
+            let put = WriteRows::new(WriteMode::Put, vec![encoded(&row)]);
             let done = fanout::write(cluster, row_place, put, bytes::Bytes::new(), |reply| {
                 let written = reply.outcomes.iter().all(|outcome| *outcome == RowOutcome::Written);
                 if written { Verdict::Accept } else { Verdict::Reject }

@@ -37,6 +37,8 @@ numbers! {
     SNAPSHOTS = 13,
     ORIGIN = 14,
     ENCRYPTION = 15,
+    NOTIFICATION = 16,
+    REPLICATION = 17,
     /// The lease of the gateway that applies the lifecycle rules.
     LIFECYCLE_LEASE = 10_000,
     /// The period of enabled versioning in which the bucket was found empty, so that it has no version `null`.
@@ -50,6 +52,14 @@ numbers! {
     RESEAL_LEASE = 10_020,
     /// The lease of the gateway that encrypts the blocks of a converted cluster, and the record that it has finished.
     CONVERSION_LEASE = 10_021,
+    /// The bucket has a change feed, with these limits.
+    FEED = 10_030,
+    /// The targets of notifications and replication. This and the next are stored under the bucket id zero.
+    TARGETS = 10_031,
+    /// The health alert that was last sent.
+    ALERTS = 10_032,
+    /// The progress of comparing a bucket with its replica.
+    REPLICATION_STATE = 10_033,
 }
 
 /// One lease for each gateway that takes part in a migration.

@@ -99,7 +99,7 @@ async fn fate(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Fate, Wo
             let along = brought.is_none().then_some(ObjectRow { stamp, ..kept });
             let bytes = |row: &ObjectRow| RowBytes { table: TableId::Object, bytes: codec::encode(row) };
             let rows = std::iter::once(&row).chain(&along).map(bytes).collect();
-            match operation.write(rows).await.map_err(other)? {
+            match operation.write(rows, Vec::new()).await.map_err(other)? {
                 StepOutcome::Over(_) => return Ok(fate),
                 StepOutcome::Row => StepOutcome::Row,
             }

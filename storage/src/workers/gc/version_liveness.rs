@@ -398,7 +398,7 @@ pub(super) async fn write_merge(
     place: Hash,
     rows: Vec<RowBytes>,
 ) -> Result<(), WorkerError> {
-    let write = WriteRows { mode: WriteMode::Merge, rows };
+    let write = WriteRows::new(WriteMode::Merge, rows);
     let accept = |_: &WriteRowsReply| Verdict::Accept;
     fanout::write(&node.control.cluster, place, write, bytes::Bytes::new(), accept)
         .await

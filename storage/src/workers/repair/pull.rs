@@ -225,7 +225,7 @@ async fn merge(
             return Err(RpcError::Timeout.into());
         }
         let count = job.len() as u64;
-        let job = Job::rows(WriteRows { mode: WriteMode::Merge, rows: job }).at_epoch(epoch);
+        let job = Job::rows(WriteRows::new(WriteMode::Merge, job)).at_epoch(epoch);
         let done = plane.commit.submit(job).await?;
         missing |= !done.missing.is_empty();
         pulled += Pulled { rows: count, bytes: bytes as u64 };

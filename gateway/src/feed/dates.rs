@@ -1,0 +1,56 @@
+//! Chooses the dates of one shard's events so that they usually arrive above the seal. A wrong choice only costs a round trip.
+
+use std::time::Duration;
+
+/// How long a gateway dates its events ahead after one was late.
+const LEAD_TIME: Duration = Duration::from_mins(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Dates {
+    /// The highest date that was issued, or seen sealed.
+    last: u64,
+    /// Microseconds by which dates are ahead of the clock, until `lead_until` by the monotonic clock.
+    lead: u64,
+    lead_until: Duration,
+}
+
+impl Dates {
+    /// Issues `count` consecutive dates, and returns the first. Events have dates of their own so that a page can end between any two.
+    pub(super) fn issue(&mut self, count: usize, wall_micros: u64, now: Duration) -> u64 {
+        let lead = if now < self.lead_until { self.lead } else { 0 };
+        let first = wall_micros.saturating_add(lead).max(self.last.saturating_add(1));
+        self.last = first.saturating_add(count.saturating_sub(1) as u64);
+        first
+    }
+
+    pub(super) fn note_seal(&mut self, sealed: u64) {
+        self.last = self.last.max(sealed);
+    }
+
+    /// After a late event: dates the next ones `margin` above the seal, which may itself be far ahead of this gateway's clock.
+    pub(super) fn lead_by(&mut self, margin: Duration, sealed: u64, wall_micros: u64, now: Duration) {
+        self.lead = sealed.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
+        self.lead_until = now + LEAD_TIME;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dates_are_unique_and_stay_above_the_seal_whatever_the_clock_says() {
+        let (mut dates, now) = (Dates::default(), Duration::ZERO);
+        assert_eq!([dates.issue(3, 100, now), dates.issue(1, 50, now)], [100, 103]);
+        dates.note_seal(900);
+        assert_eq!(dates.issue(1, 200, now), 901);
+    }
+
+    #[test]
+    fn a_late_writer_dates_ahead_for_a_while() {
+        let mut dates = Dates::default();
+        dates.lead_by(Duration::from_micros(30), 1000, 400, Duration::ZERO);
+        assert_eq!(dates.issue(1, 500, LEAD_TIME / 2), 1130);
+        assert_eq!(dates.issue(1, 5000, LEAD_TIME), 5000);
+    }
+}

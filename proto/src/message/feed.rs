@@ -1,0 +1,142 @@
+//! The messages that read a change feed, wait for a change, and divide the delivery among gateways (`common/docs/change-feed.md`).
+//!
+//! Events are written by the messages that write objects, in their field `events`.
+
+use super::message;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::{TableId, index_partition_key};
+use hayloft_common::sealing::{Opener, RejectedRow, Requested};
+use hayloft_common::stamp::Stamp;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use std::time::Duration;
+
+/// A node answers [`AwaitChange`] after this long, even if nothing has changed.
+pub const AWAIT_TIME: Duration = Duration::from_secs(30);
+/// A lease expires this long after its last renewal.
+pub const LEASE_TTL: Duration = Duration::from_secs(10);
+/// The largest status that comes with a lease, in bytes.
+pub const MAX_LEASE_STATUS: usize = 2 << 10;
+
+/// One index shard of a bucket. Each has its own feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Shard {
+    pub bucket: BucketId,
+    pub index: u16,
+}
+
+impl Shard {
+    pub fn all(bucket: &hayloft_common::schema::BucketRow) -> impl Iterator<Item = Self> + use<> {
+        let id = bucket.id;
+        (0..bucket.index_shards.max(1)).map(move |index| Self { bucket: id, index })
+    }
+
+    pub fn partition_key(&self) -> Vec<u8> {
+        index_partition_key(&self.bucket, self.index)
+    }
+}
+
+/// Merges `raise` into the feed's marks durably, and then reads the events that are dated after `after`, up to `raise.sealed`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadEvents {
+    pub shard: Shard,
+    pub raise: Marks,
+    pub after: u64,
+    /// The page ends after about this many events. It never ends among the events of one date.
+    pub limit: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredEvent {
+    /// An encoded feed row.
+    pub row: ByteBuf,
+    /// The node received it from its writer, and not as a copy from another node.
+    pub is_direct: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventPage {
+    pub events: Vec<StoredEvent>,
+    /// The page has all events of this node up to this date.
+    pub end: u64,
+    /// The date of the node's newest event, sealed or not. Zero if it has none.
+    pub newest: u64,
+    pub marks: Marks,
+}
+
+/// Counts the events that are dated after `after`, up to `until`, starting with the newest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountEvents {
+    pub shard: Shard,
+    pub after: u64,
+    pub until: u64,
+    /// The node may stop earlier.
+    pub limit: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventCount {
+    pub count: u64,
+    /// The date of the newest event that was not counted. `None` if all were.
+    pub next: Option<u64>,
+    /// The date of the oldest event in the range, counted or not.
+    pub oldest: Option<u64>,
+    pub marks: Marks,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Watched {
+    /// The date of the newest event, as the time of a stamp.
+    Events,
+    /// The stamp of an object's row.
+    Object { key: String },
+}
+
+/// Waits until what is watched exceeds `seen`, for at most [`AWAIT_TIME`]. The reply is its present value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitChange {
+    pub shard: Shard,
+    pub watched: Watched,
+    pub seen: Stamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseAction {
+    /// Takes or renews the lease, unless another holder has it. An empty status leaves the previous one.
+    Take {
+        status: ByteBuf,
+    },
+    Release,
+    Inspect,
+}
+
+/// Acts on a lease that exists only in the node's memory. Two gateways may hold it at different nodes, so it only avoids duplicate work.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseLease {
+    pub shard: Shard,
+    pub name: String,
+    pub holder: u64,
+    pub action: LeaseAction,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseState {
+    pub is_yours: bool,
+    /// For [`LeaseAction::Inspect`]: the last status of any holder.
+    pub status: Option<ByteBuf>,
+}
+
+/// A rejected event is left out. Failing instead would let one forged row stop the feed for good.
+#[expect(clippy::unnecessary_wraps, reason = "the signature of all opening functions")]
+fn open_events(read: &ReadEvents, page: &mut EventPage, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
+    let partition_key = read.shard.partition_key();
+    let requested = Requested { partition_key: Some(&partition_key), ..Requested::table(TableId::Feed) };
+    page.events.retain_mut(|event| opener.open_or_skip(&requested, &mut event.row));
+    Ok(())
+}
+
+message!(ReadEvents => EventPage, 110, Small, epoch: true, from: Gateways, open: open_events);
+message!(CountEvents => EventCount, 111, Small, epoch: true, from: Gateways);
+message!(AwaitChange => Stamp, 112, Small, epoch: false, from: Gateways);
+message!(UseLease => LeaseState, 113, Small, epoch: false, from: Gateways);

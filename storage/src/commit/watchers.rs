@@ -1,0 +1,88 @@
+//! Wakes the calls that wait for a change of an object's row or for a new event.
+
+use crate::meta::{Batch, Space};
+use crate::tables::key;
+use hayloft_common::schema::TableId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The watched keys of each keyspace ([`crate::tables::Tables::watched_key`]).
+#[derive(Default)]
+pub struct Watchers(Mutex<BTreeMap<(Space, Vec<u8>), watch::Sender<()>>>);
+
+/// A registration, which ends when it is dropped.
+pub struct Watcher {
+    watchers: Arc<Watchers>,
+    key: (Space, Vec<u8>),
+    changes: watch::Receiver<()>,
+}
+
+impl Watchers {
+    /// Registers for the batches that are built from now on. A batch that is being written may be missed, so the caller waits for a
+    /// barrier before it reads the present state.
+    pub fn watch(self: &Arc<Self>, key: (Space, Vec<u8>)) -> Watcher {
+        let changes = self.0.lock().entry(key.clone()).or_default().subscribe();
+        Watcher { watchers: self.clone(), key, changes }
+    }
+
+    /// The watchers to wake once `batch` is committed.
+    pub(super) fn concerned(&self, batch: &Batch) -> Vec<watch::Sender<()>> {
+        let watched = self.0.lock();
+        if watched.is_empty() {
+            return Vec::new();
+        }
+        let find = |(space, stored, _): (Space, &bytes::Bytes, _)| {
+            let len = match space {
+                Space::Table(TableId::Object) => stored.len(),
+                Space::Table(TableId::Feed) => stored.len() - key::split(stored)?.1.len(),
+                _ => return None,
+            };
+            watched.get(&(space, stored[..len].to_vec())).cloned()
+        };
+        batch.iter().filter_map(find).collect()
+    }
+}
+
+impl Watcher {
+    pub async fn changed(&mut self) {
+        // The sender stays in the map for as long as it has a receiver.
+        let _ = self.changes.changed().await;
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let mut watched = self.watchers.0.lock();
+        // The receiver is dropped under the lock, so that exactly one of the last two watchers finds itself alone.
+        drop(std::mem::replace(&mut self.changes, watch::channel(()).1));
+        if watched.get(&self.key).is_some_and(|sender| sender.receiver_count() == 0) {
+            watched.remove(&self.key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tables::Tables;
+
+    #[test]
+    fn only_watched_keys_are_woken_and_nothing_outlives_its_watchers() {
+        let key = |sort_key: &[u8]| Tables::new(8).key(b"shard", sort_key).as_bytes().to_vec();
+        let (objects, feed) = (Space::Table(TableId::Object), Space::Table(TableId::Feed));
+        let watchers = Arc::new(Watchers::default());
+        let held =
+            [(objects, key(b"a")), (objects, key(b"a")), (feed, key(b""))].map(|key| watchers.watch(key));
+        for (space, sort_key, woken) in
+            [(objects, b"a", 1), (objects, b"b", 0), (feed, b"e", 1), (Space::Detail, b"a", 0)]
+        {
+            let mut batch = Batch::new();
+            batch.put(space, key(sort_key), "value");
+            assert_eq!(watchers.concerned(&batch).len(), woken, "{space:?}");
+        }
+        drop(held);
+        assert!(watchers.0.lock().is_empty());
+    }
+}
