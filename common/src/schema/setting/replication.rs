@@ -6,7 +6,7 @@ use super::lifecycle::{Filter, Status};
 use super::{Refusal, Setting};
 use crate::capability::{Capability, Requirement};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const MAX_RULES: usize = 1000;
 const MAX_ID: usize = 255;
@@ -196,6 +196,11 @@ impl Replication {
     pub fn for_key(&self, key: &str) -> Option<Replicated> {
         let matching = self.enabled().filter(|rule| key.starts_with(rule.prefix()));
         matching.max_by_key(|rule| rule.priority()).map(Rule::effect)
+    }
+
+    /// [`Replication::for_key`] for the prefix of each enabled rule.
+    pub fn effects(&self) -> BTreeMap<&str, Replicated> {
+        self.enabled().filter_map(|rule| Some((rule.prefix(), self.for_key(rule.prefix())?))).collect()
     }
 
     /// Whether an enabled rule replicates deletions.
