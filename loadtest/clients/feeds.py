@@ -11,14 +11,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Self
 
-import pytest
 from conftest import Cluster, wait_for
-from old_stores import STORES
+from old_stores import find_mc
 
 Json = dict[str, Any]
 ODD_KEYS = ["a+b c%2F.txt", "grüße/ü & <b>\"'.txt", "two\nlines", "q?x=1#y", "🦀" * 250]
-
-needs_mc = pytest.mark.skipif(not STORES, reason="needs mc in HAYLOFT_STORES: deploy/scripts/test.sh moving")
 
 
 @dataclass
@@ -120,7 +117,7 @@ def mc_command(cluster: Cluster, directory: pathlib.Path, *arguments: str) -> tu
     """The command line and the environment for MinIO's client, which knows the cluster as `h`."""
     s3 = cluster.s3
     host = s3["endpoints"][0].replace("//", f"//{s3['access_key']}:{s3['secret_key']}@")
-    return [f"{STORES}/mc", "--json", *arguments], {**os.environ, "MC_HOST_h": host, "MC_CONFIG_DIR": str(directory / "mc")}
+    return [str(find_mc()), "--json", *arguments], {**os.environ, "MC_HOST_h": host, "MC_CONFIG_DIR": str(directory / "mc")}
 
 
 class Watcher:

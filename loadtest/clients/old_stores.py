@@ -1,10 +1,12 @@
 """Other stores from which people move to Hayloft: their real programs, as `loadtest/stores.sh` provides them."""
 
+import fcntl
 import json
 import os
 import pathlib
 import re
 import secrets
+import shutil
 import socket
 import subprocess
 import urllib.parse
@@ -13,13 +15,28 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 import boto3
+import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from conftest import wait_for
+from conftest import ROOT, run, wait_for
 from ports import free_port
 
 # The folder with the programs; without it, Hayloft itself plays the old store where it can.
 STORES = os.environ.get("HAYLOFT_STORES")
+
+
+def find_mc() -> pathlib.Path:
+    """MinIO's client, which is installed if necessary. Skips the test if that is impossible."""
+    if STORES:
+        return pathlib.Path(STORES, "mc")
+    if not shutil.which("micromamba") and not shutil.which("mc"):
+        pytest.skip("neither mc nor micromamba is installed")
+    script, folder = ROOT / "loadtest/stores.sh", ROOT / "target/stores"
+    with script.open() as lock:
+        # Tests in other processes may be installing it too.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        run([script, folder, "mc"], {**os.environ}, timeout=600)
+    return folder / "mc"
 
 
 def is_open(url: str) -> bool:

@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 from callers import Caller, status
 from conftest import Cluster, wait_for
-from feeds import ODD_KEYS, Json, Receiver, add_store, mc_command, needs_mc, secret_file, subscriber, wait_until_delivered
+from feeds import ODD_KEYS, Json, Receiver, add_store, mc_command, secret_file, subscriber, wait_until_delivered
 from test_commands import refusal, text
 
 CREATED, REMOVED = "s3:ObjectCreated:*", "s3:ObjectRemoved:*"
@@ -336,7 +336,6 @@ def test_chat_formats_carry_one_line(
     assert line.startswith(f"ObjectCreated:Put {bucket}/two") and "\n" not in line
 
 
-@needs_mc
 def test_mc_event(cluster: Cluster, s3: Any, bucket: str, hook: Receiver, tmp_path: pathlib.Path) -> None:
     def mc(*arguments: str) -> subprocess.CompletedProcess[str]:
         command, environment = mc_command(cluster, tmp_path, "event", *arguments)

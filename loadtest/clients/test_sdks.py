@@ -11,7 +11,6 @@ import datetime
 import ipaddress
 import os
 import pathlib
-import shutil
 import socket
 import subprocess
 import time
@@ -23,10 +22,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from building import built
-from conftest import AWS, BIN, ROOT, Cluster, contents, run
+from conftest import AWS, BIN, Cluster, contents, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from old_stores import find_mc
 from ports import free_port
 
 # What the settings of most clients say, whatever the store's own region is.
@@ -196,18 +196,15 @@ def test_aws_cli_syncs_a_tree_of_empty_files(endpoint: Endpoint, tmp_path: pathl
 
 
 def test_mc_uploads_with_a_checksum(endpoint: Endpoint, tmp_path: pathlib.Path) -> None:
-    folder = ROOT / "target" / "stores"
-    if not shutil.which("micromamba") and not shutil.which("mc"):
-        pytest.skip("neither mc nor micromamba is installed")
-    run([ROOT / "loadtest" / "stores.sh", folder, "mc"], {**os.environ}, timeout=600)
+    mc = find_mc()
     scheme, address = endpoint.url.split("://")
     user = f"{endpoint.env['AWS_ACCESS_KEY_ID']}:{endpoint.env['AWS_SECRET_ACCESS_KEY']}"
     env = {**endpoint.env, "MC_HOST_h": f"{scheme}://{user}@{address}", "MC_CONFIG_DIR": str(tmp_path / "mc")}
     target = f"h/{env['BUCKET']}"
     (tmp_path / "file").write_bytes(b"some bytes")
     for checksum in ("CRC32C", "CRC64NVME", "SHA256"):
-        run([folder / "mc", "cp", "--checksum", checksum, tmp_path / "file", f"{target}/{checksum}"], env)
-        assert run([folder / "mc", "cat", f"{target}/{checksum}"], env) == "some bytes"
-    run([folder / "mc", "cp", "-a", tmp_path / "file", f"{target}/attributes"], env)
-    run([folder / "mc", "cp", "-a", f"{target}/attributes", tmp_path / "back"], env)
+        run([mc, "cp", "--checksum", checksum, tmp_path / "file", f"{target}/{checksum}"], env)
+        assert run([mc, "cat", f"{target}/{checksum}"], env) == "some bytes"
+    run([mc, "cp", "-a", tmp_path / "file", f"{target}/attributes"], env)
+    run([mc, "cp", "-a", f"{target}/attributes", tmp_path / "back"], env)
     assert (tmp_path / "back").read_bytes() == b"some bytes"

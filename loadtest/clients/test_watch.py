@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from callers import Caller, http
 from conftest import BIN, Cluster, run, wait_for
-from feeds import ODD_KEYS, Watcher, mc_command, needs_mc
+from feeds import ODD_KEYS, Watcher, mc_command
 from metrics import scrape
 from test_conditions import Locks
 from test_malformed import sign
@@ -125,7 +125,6 @@ def test_watch_says_why_it_cannot_start(cluster: Cluster, bucket: str, tmp_path:
     assert notes.read_text() == "not a position\n"
 
 
-@needs_mc
 def test_mc_watch(cluster: Cluster, writer: Any, bucket: str, tmp_path: pathlib.Path) -> None:
     def events() -> list[tuple[str, str]]:
         found = [line["events"] for line in watcher.json()]
