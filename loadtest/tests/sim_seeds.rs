@@ -13,8 +13,8 @@ const JOINING: u64 = 1;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
-/// Planted bugs that `src/sim/staged.rs` finds instead of a seed.
-const STAGED: [Bug; 3] = [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen];
+/// Planted bugs that `src/sim/staged.rs` and `src/sim/feed/tests.rs` find instead of a seed.
+const STAGED: [Bug; 4] = [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen, Bug::NoSecondRead];
 /// The planted bugs of encryption, with what the checks must report. Nearly every seed finds them.
 const OF_ENCRYPTION: [(Bug, &str); 5] = [
     (Bug::EtagInCondition, "E1: an ETag in hexadecimal was sent"),
@@ -201,7 +201,8 @@ fn regression_seeds_pass(is_selected: impl Fn(Workload) -> bool) {
         if is_selected(workload) {
             let k2v = words.contains(&"k2v");
             let encryption = (!words.contains(&"encryption")).then_some(Encryption::Off);
-            let report = simulate(&Options { workload: Some(workload), k2v, encryption, ..options });
+            let feed = Some(words.contains(&"feed"));
+            let report = simulate(&Options { workload: Some(workload), k2v, feed, encryption, ..options });
             ran += 1;
             if !report.passed() {
                 failures.push(format!("{line}\n{}", report.explain(3)));

@@ -5,6 +5,8 @@
 //! task of its gateway: it dies with it, and then its outcome is unknown.
 
 use super::content::{Named, body, read};
+pub(super) use super::failure::Failure;
+use super::feed::{Intent, Journal};
 use super::knobs::rng;
 use super::liveness;
 use super::world::{Front, World};
@@ -13,9 +15,10 @@ use crate::history::{History, Outcome, State};
 use futures::future::BoxFuture;
 use hayloft_common::limits::MIN_PART_SIZE;
 use hayloft_common::schema::ObjectMetadata;
+use hayloft_common::schema::feed::ChangeKind;
 use hayloft_gateway::domain::{
-    BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, ListRequest, ListStart,
-    Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
+    BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, Deleted, Deletion, DomainError,
+    ListRequest, ListStart, Listed, NamedPart, PutObject, RequestedEncryption, UploadRef,
 };
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -31,31 +34,13 @@ pub(super) const CONTENDED: &str = "cas/";
 pub(super) const BUCKET: &str = "simulated";
 /// A client gives up on a request after this long, as HTTP clients do.
 const PATIENCE: Duration = Duration::from_mins(1);
-/// Why a request gave no result.
-#[derive(Clone, Debug)]
-pub(super) enum Failure {
-    /// The gateway is down: nothing was sent.
-    Down,
-    /// The gateway crashed meanwhile, or did not answer in time.
-    Lost,
-    Domain(DomainError),
-}
-
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Down => write!(f, "gateway is down"),
-            Self::Lost => write!(f, "no answer"),
-            Self::Domain(error) => write!(f, "{error}"),
-        }
-    }
-}
 
 /// What all clients share; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Site {
     pub(super) world: World,
     pub(super) history: Arc<History>,
+    pub(super) journal: Journal,
     pub(super) violations: Arc<Mutex<Vec<Violation>>>,
     /// Results by operation and kind.
     pub(super) counts: Arc<Mutex<BTreeMap<String, u64>>>,
@@ -63,8 +48,8 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn new(world: World) -> Self {
-        let history = Arc::new(History::new());
-        Self { world, history, violations: Arc::default(), counts: Arc::default() }
+        let (history, journal) = (Arc::new(History::new()), Journal::new(world.clone()));
+        Self { world, history, journal, violations: Arc::default(), counts: Arc::default() }
     }
 
     fn now(&self) -> Duration {
@@ -156,13 +141,13 @@ impl Site {
     }
 
     /// A write: recorded before and after. Whatever fails may have happened, except what never was sent.
-    async fn write(
+    async fn write<T>(
         &self,
         who: &str,
         key: &str,
         state: State,
         operation: &str,
-        result: impl Future<Output = Result<(), Failure>>,
+        result: impl Future<Output = Result<T, Failure>>,
     ) -> bool {
         let log = &self.world.log;
         log.event(who, format!("{operation} [{key}] {} ...", show(state)));
@@ -170,13 +155,13 @@ impl Site {
         let result = result.await;
         self.count(operation, &result);
         let outcome = match &result {
-            Ok(()) => Outcome::Acked,
+            Ok(_) => Outcome::Acked,
             Err(Failure::Down) => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };
         self.history.end(pending, outcome, self.now());
         match &result {
-            Ok(()) => log.event(who, format!("{operation} [{key}] {} acknowledged", show(state))),
+            Ok(_) => log.event(who, format!("{operation} [{key}] {} acknowledged", show(state))),
             Err(failure) => {
                 log.event(who, format!("{operation} [{key}] {} {outcome:?}: {failure}", show(state)));
             }
@@ -199,32 +184,34 @@ impl Site {
     async fn put_named(&self, who: &str, gateway: usize, key: &str, named: Named, cut: u64) -> bool {
         let len = named.len;
         let (state, name) = (named.state(), key.to_owned());
+        let ticket = self.journal.begin(key, Intent::Create(ChangeKind::Put, len));
         let result = self.request(("put", len), gateway, move |front| {
-            Box::pin(async move {
+            ticket.tag(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
                 let checks =
                     BodyChecks { length: (!cut.is_multiple_of(2)).then_some(len), ..BodyChecks::default() };
                 let put = PutObject { bucket, key: name, metadata: named.metadata(), checks };
                 let body = body(&named, 0..named.len, cut);
-                front.gateway.objects.put(put, body).await.map(drop)
+                front.gateway.objects.put(put, body).await
             })
         });
-        self.write(who, key, state, "put", result).await
+        self.write(who, key, state, "put", self.journal.record(ticket, result)).await
     }
 
     pub(super) async fn delete(&self, who: &str, gateway: usize, key: &str, many: bool) -> bool {
         let name = key.to_owned();
+        let ticket = self.journal.begin(key, Intent::Delete);
         let result = self.request(("delete", 0), gateway, move |front| {
-            Box::pin(async move {
+            ticket.tag(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
                 if many {
                     let outcomes = front.gateway.objects.delete_many(&bucket, vec![name]).await;
-                    return outcomes.into_iter().try_for_each(|outcome| outcome.result.map(drop));
+                    return outcomes.into_iter().try_fold(Deleted::default(), |_, outcome| outcome.result);
                 }
-                front.gateway.objects.delete(&bucket, &name).await
+                front.gateway.objects.remove(&bucket, Deletion { key: name, ..Deletion::default() }).await
             })
         });
-        self.write(who, key, State::Absent, "delete", result).await
+        self.write(who, key, State::Absent, "delete", self.journal.record(ticket, result)).await
     }
 
     /// True also if there is nothing to copy.
@@ -248,15 +235,16 @@ impl Site {
         };
         let named = Named { generation: self.history.generation(), ..source };
         let (state, name, metadata) = (named.state(), to.to_owned(), named.metadata());
+        let ticket = self.journal.begin(to, Intent::Create(ChangeKind::Copy, named.len));
         let result = self.request(("copy", named.len), gateway, move |front| {
-            Box::pin(async move {
+            ticket.tag(async move {
                 let bucket = front.gateway.control.resolve(BUCKET).await?;
                 let (metadata, encryption) = (Some(metadata), RequestedEncryption::default());
                 let copy = CopyObject { bucket, key: name, metadata, checksum: None, encryption };
-                front.gateway.objects.copy(&head, copy).await.map(drop)
+                front.gateway.objects.copy(&head, copy).await
             })
         });
-        self.write(who, to, state, "copy", result).await
+        self.write(who, to, state, "copy", self.journal.record(ticket, result)).await
     }
 
     /// A multipart upload; its parts go through several gateways. A complete without an answer is tried again.
@@ -288,7 +276,7 @@ impl Site {
         }
         // All tries are one write: whichever takes effect, the others find it done.
         let result = async {
-            let mut unknown = None;
+            let (mut unknown, start) = (None, self.now());
             for _ in 0..3 {
                 let complete = CompleteUpload {
                     target: target.clone(),
@@ -297,14 +285,16 @@ impl Site {
                     size: Some(len),
                 };
                 let gateway = random.random_range(0..gateways);
+                let ticket =
+                    self.journal.begin_repeat(key, Intent::Create(ChangeKind::CompleteUpload, len), start);
                 let result = self.request(("complete", len), gateway, move |front| {
-                    Box::pin(async move { front.gateway.objects.complete_upload(complete).await.map(drop) })
+                    ticket.tag(async move { front.gateway.objects.complete_upload(complete).await })
                 });
-                match result.await {
+                match self.journal.record(ticket, result).await {
                     // It was not sent this time; what became of the earlier tries is as unknown as before.
                     Err(Failure::Down) => {}
                     Err(failure) => unknown = Some(failure),
-                    Ok(()) => return Ok(()),
+                    Ok(_) => return Ok(()),
                 }
             }
             Err(unknown.unwrap_or(Failure::Down))

@@ -50,6 +50,9 @@ pub struct SimArgs {
     /// Let clients use K2V, too.
     #[arg(long)]
     k2v: bool,
+    /// Give the bucket a change feed, with consumers; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    feed: Option<bool>,
     /// How the hosts know each other as members; drawn from the seed if not given.
     #[arg(long)]
     members: Option<Members>,
@@ -102,6 +105,7 @@ impl SimArgs {
             bug,
             workload,
             k2v,
+            feed: self.feed,
             members: self.members,
             nat: self.nat,
             encryption: self.encryption,
@@ -118,6 +122,7 @@ impl SimArgs {
         let workload = self.workload.map(|workload| format!(" --workload {}", workload.name()));
         let workload = workload.unwrap_or_default();
         let k2v = if self.k2v { " --k2v" } else { "" };
+        let feed = self.feed.map(|feed| format!(" --feed {feed}")).unwrap_or_default();
         let members =
             self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
         let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
@@ -127,7 +132,7 @@ impl SimArgs {
             self.dishonest.map(|what| format!(" --dishonest {}", what.name())).unwrap_or_default();
         let recovery = if self.recovery { " --recovery" } else { "" };
         format!(
-            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{members}{nat}{encryption}{dishonest}{recovery}"
+            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{feed}{members}{nat}{encryption}{dishonest}{recovery}"
         )
     }
 }

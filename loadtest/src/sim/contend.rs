@@ -8,6 +8,7 @@
 //! only ever appended to must hold, in the end, every number whose writer was told yes, once, and none whose writer was told no.
 
 use super::clients::{BUCKET, CONTENDED, Failure, Site};
+use super::feed::Intent;
 use super::knobs::rng;
 use super::log::FAULT;
 use super::world::World;
@@ -15,8 +16,10 @@ use crate::check::Violation;
 use crate::check::linear::{self, Call, Ended, Saw, Value, When};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::Either;
 use hayloft_common::schema::ObjectMetadata;
-use hayloft_gateway::domain::{Body, BodyChecks, DomainError, Precondition, PutObject};
+use hayloft_common::schema::feed::ChangeKind;
+use hayloft_gateway::domain::{Body, BodyChecks, Deletion, DomainError, Precondition, PutObject};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -238,12 +241,16 @@ async fn write(
     log.event(who, format!("write [{key}] {new:?} if {when:?} ..."));
     let start = log.now();
     let name = key.clone();
+    let intent =
+        text.as_ref().map_or(Intent::Delete, |text| Intent::Create(ChangeKind::Put, text.len() as u64));
+    let ticket = site.journal.begin(&key, intent);
     let result = site.call(gateway, move |front| {
-        Box::pin(async move {
+        ticket.tag(async move {
             let bucket = front.gateway.control.resolve(BUCKET).await?;
             let Some(text) = text else {
-                front.gateway.objects.delete_if(&bucket, &name, condition).await?;
-                return Ok(String::new());
+                let deletion =
+                    Deletion { key: name, condition: condition.map(Into::into), ..Deletion::default() };
+                return front.gateway.objects.remove(&bucket, deletion).await.map(Either::Right);
             };
             let put = PutObject {
                 bucket,
@@ -252,10 +259,10 @@ async fn write(
                 checks: BodyChecks::default(),
             };
             let body = body(text, pieces, pause);
-            front.gateway.objects.put_if(put, condition, judge_first, body).await.map(|done| done.etag)
+            front.gateway.objects.put_if(put, condition, judge_first, body).await.map(Either::Left)
         })
     });
-    let (result, end) = (result.await, log.now());
+    let (result, end) = (site.journal.record(ticket, result).await, log.now());
     let operation = match (when, &list) {
         (When::Always, Some(_)) => "plain put",
         (When::Always, None) => "plain delete",
@@ -272,8 +279,8 @@ async fn write(
     if let Some(ended) = ended {
         contest.note(&key, Call { when, new, start, end, ended });
     }
-    let (Ok(etag), Some(list)) = (result, list) else { return None };
-    Some(Known { etag, list })
+    let (Ok(Either::Left(done)), Some(list)) = (result, list) else { return None };
+    Some(Known { etag: done.etag, list })
 }
 
 /// What to do next with a key, given what is known of it.

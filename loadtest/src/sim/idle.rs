@@ -1,6 +1,8 @@
 //! The disks of a cluster that nobody uses may sleep.
 
 use super::bridged::behind_nat;
+use super::feed::Consumers;
+use super::knobs::{FeedKnobs, Knobs, Trimming};
 use super::net::Inbound;
 use super::quiet::{BLOCK, on_a_changed_cluster, put};
 use super::world::World;
@@ -17,21 +19,48 @@ fn writes(world: &World) -> u64 {
     (0..3).map(|host| world.metadata(host).counts().0 + world.disk(host, 0).syncs()).sum()
 }
 
+async fn assert_idle(world: &World) {
+    tokio::time::sleep(SETTLED).await;
+    let mut busy = 0;
+    for _ in 0..IDLE.as_secs() / MINUTE.as_secs() {
+        let before = writes(world);
+        tokio::time::sleep(MINUTE).await;
+        busy += u64::from(writes(world) > before);
+    }
+    assert_eq!(busy, 0, "minutes in which something was written");
+}
+
 #[test]
 fn a_cluster_that_nobody_uses_writes_nothing() {
-    let defaults = |knobs: &mut super::knobs::Knobs| knobs.workers = Settings::default();
+    let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
     on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
         for (n, len) in [100, BLOCK, 5 * BLOCK].into_iter().enumerate() {
             put(&site, 0, &format!("key{n}"), len, None, Duration::ZERO).await.unwrap();
         }
-        tokio::time::sleep(SETTLED).await;
-        let mut busy = 0;
-        for _ in 0..IDLE.as_secs() / MINUTE.as_secs() {
-            let before = writes(&site.world);
-            tokio::time::sleep(MINUTE).await;
-            busy += u64::from(writes(&site.world) > before);
+        assert_idle(&site.world).await;
+    });
+}
+
+/// Readers and waiters keep waiting, and the gateway renews its leases and trims.
+#[test]
+fn a_feed_that_nobody_writes_to_causes_no_writes() {
+    let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
+    on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
+        let feed = FeedKnobs {
+            readers: 1,
+            trimming: Trimming::Beyond(2),
+            has_webhook: true,
+            has_replication: true,
+            ..FeedKnobs::default()
+        };
+        let consumers = Consumers::start_with(&site, feed).await.unwrap();
+        for n in 0..3 {
+            assert!(site.put("t", 0, &format!("key{n}"), 100, 0).await);
         }
-        assert_eq!(busy, 0, "minutes in which something was written");
+        assert_idle(&site.world).await;
+        assert_eq!(consumers.received_events(), 3);
+        let counts = site.counts.lock().clone();
+        assert!(counts["webhook: event"] >= 3 && counts["replication: put"] >= 3, "{counts:?}");
     });
 }
 

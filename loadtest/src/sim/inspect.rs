@@ -13,6 +13,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::UploadId;
 use hayloft_common::layout::{ActiveLayout, Partition, Phase, waits_for};
 use hayloft_common::limits::MAX_BLOCK_SIZE;
+use hayloft_common::schema::feed::{FeedEntry, FeedRow};
 use hayloft_common::schema::{
     BlockRefRow, K2vItemRow, ManifestRow, ObjectData, ObjectRow, PartRow, Row, TableId, UploadRow,
 };
@@ -95,7 +96,7 @@ pub(super) fn rows_of_other_generations(
 }
 
 /// The stored keys and values of a table.
-fn rows_of(view: &dyn View, table: TableId) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+pub(super) fn rows_of(view: &dyn View, table: TableId) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
     let mut rows = Vec::new();
     view.scan(Space::Table(table), &KeyRange::all(), Direction::Forward, &mut |key, value| {
         rows.push((key.clone(), value.clone()));
@@ -321,10 +322,31 @@ impl Reader<'_> {
             this.count(&row, &key);
             Ok(())
         })?;
+        self.feeds()?;
         self.each(TableId::BlockRef, |this, stored, key| {
             let row: BlockRefRow = this.row(&stored, &key)?;
             if row.is_live() {
                 this.out.references.insert((row.block, row.version));
+            }
+            Ok(())
+        })
+    }
+
+    /// Every event must open, and none may remain that its feed has dropped. A feed's marks come before its events.
+    fn feeds(&mut self) -> anyhow::Result<()> {
+        let mut dropped = BTreeMap::new();
+        self.each(TableId::Feed, |this, stored, key| {
+            let row: FeedRow = this.row(&stored, &key)?;
+            let until = dropped.entry(row.partition_key()).or_insert(0);
+            match row.entry {
+                FeedEntry::Marks(marks) => *until = marks.dropped,
+                FeedEntry::Event { date, .. } => {
+                    anyhow::ensure!(
+                        date > *until,
+                        "the event at {date} remains, though events up to {until} were dropped"
+                    );
+                }
+                FeedEntry::Cursor { .. } => {}
             }
             Ok(())
         })

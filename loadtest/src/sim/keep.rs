@@ -4,15 +4,17 @@
 
 use super::clients::{BUCKET, CONTENDED, Failure, Site};
 use super::content::{Named, body, read};
+use super::feed::{Intent, Response};
 use super::knobs::rng;
 use crate::check::{Did, Event, versions};
 use crate::history::{Generation, Outcome};
 use futures::future::{BoxFuture, join_all};
 use hayloft_common::id::VersionId;
+use hayloft_common::schema::feed::ChangeKind;
 use hayloft_common::schema::{Lock, ObjectMetadata};
 use hayloft_gateway::domain::{
-    BodyChecks, Bucket, DeleteOutcome, Deletion, DomainError, Gateway, ListVersions, Listed, Precondition,
-    PutObject, VersionName, VersionStart,
+    BodyChecks, Bucket, DeleteOutcome, Deleted, Deletion, DomainError, Gateway, ListVersions, Listed,
+    Precondition, PutDone, PutObject, VersionName, VersionStart,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -125,6 +127,18 @@ impl Act<'_> {
         result
     }
 
+    /// As [`Act::call`], for a write that the journal records.
+    async fn write<T: Response + Send + 'static>(
+        &self,
+        (operation, intent): (&str, Intent),
+        work: impl FnOnce(Arc<Gateway>, Arc<Bucket>, String) -> Work<T> + Send + 'static,
+        did: impl FnOnce(&Result<T, Failure>) -> Option<Did>,
+    ) -> Result<T, Failure> {
+        let ticket = self.site.journal.begin(self.key, intent);
+        let tagged = move |gateway, bucket, key| ticket.tag(work(gateway, bucket, key));
+        self.site.journal.record(ticket, self.call(operation, tagged, did)).await
+    }
+
     fn note(&self, note: impl FnOnce(&mut Key)) {
         note(self.shelf.keys.lock().entry(self.key.to_owned()).or_default());
     }
@@ -132,37 +146,36 @@ impl Act<'_> {
     async fn put(&self, len: u64, condition: Option<Precondition>) {
         let named = Named::fresh(self.key, self.site.history.generation(), len);
         let generation = named.generation;
-        let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<VersionName> {
+        let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<PutDone> {
             Box::pin(async move {
                 let checks = BodyChecks { length: Some(len), ..BodyChecks::default() };
                 let put = PutObject { bucket, key, metadata: named.metadata(), checks };
                 let body = body(&named, 0..named.len, 1);
-                Ok(gateway.objects.put_if(put, condition, false, body).await?.version)
+                gateway.objects.put_if(put, condition, false, body).await
             })
         };
-        let version = |result: &Result<VersionName, _>| result.as_ref().ok().and_then(|name| id_of(*name));
-        let done =
-            self.call("keep", put, |result| Some(Did::Made { version: version(result), is_marker: false }));
-        let done = done.await;
+        let version = |result: &Result<PutDone, _>| result.as_ref().ok().and_then(|done| id_of(done.version));
+        let did = |result: &_| Some(Did::Made { version: version(result), is_marker: false });
+        let done = self.write(("keep", Intent::Create(ChangeKind::Put, len)), put, did).await;
         self.note(|key| {
             key.puts.insert(generation, (outcome(&done), version(&done)));
         });
-        if matches!(done, Ok(VersionName::Null)) {
+        if done.is_ok_and(|done| done.version == VersionName::Null) {
             self.site.violated(self.key, "a put was answered without a version".into());
         }
     }
 
     async fn delete(&self) {
-        let delete = |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key| -> Work<Option<VersionName>> {
+        let delete = |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key| -> Work<Deleted> {
             Box::pin(async move {
                 let deletion = Deletion { key, ..Deletion::default() };
-                Ok(gateway.objects.remove(&bucket, deletion).await?.marker)
+                gateway.objects.remove(&bucket, deletion).await
             })
         };
         let version =
-            |result: &Result<Option<VersionName>, _>| result.as_ref().ok().and_then(|name| id_of((*name)?));
+            |result: &Result<Deleted, _>| result.as_ref().ok().and_then(|deleted| id_of(deleted.marker?));
         let did = |result: &_| Some(Did::Made { version: version(result), is_marker: true });
-        drop(self.call("mark deleted", delete, did).await);
+        drop(self.write(("mark deleted", Intent::Delete), delete, did).await);
     }
 
     async fn remove(&self, version: VersionId) {
@@ -176,15 +189,19 @@ impl Act<'_> {
                     .map(drop)
             })
         };
-        drop(self.call("remove version", remove, |_| Some(Did::Removed(version))).await);
+        let intent = Intent::RemoveVersion(VersionName::Kept(version));
+        drop(self.write(("remove version", intent), remove, |_| Some(Did::Removed(version))).await);
     }
 
     /// Deletes several versions by one request, as DeleteObjects does. Each has its own outcome.
     async fn remove_batch(&self, versions: BTreeSet<VersionId>) {
-        let wanted = versions.clone();
+        let (journal, wanted) = (&self.site.journal, versions.clone());
+        let intents = versions.iter().map(|id| Intent::RemoveVersion(VersionName::Kept(*id)));
+        let tickets = journal.begin_batch(self.key, intents);
+        let Some(request) = tickets.first().copied() else { return };
         let remove =
             move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<Vec<DeleteOutcome>> {
-                Box::pin(async move {
+                request.tag(async move {
                     let deletion = |id| Deletion {
                         key: key.clone(),
                         version: Some(VersionName::Kept(id)),
@@ -197,10 +214,12 @@ impl Act<'_> {
         let start = log.now();
         let result = self.call("remove versions", remove, |_| None).await;
         for (n, version) in versions.into_iter().enumerate() {
-            let outcome = match &result {
-                Ok(entries) => outcome(&entries[n].result.clone().map_err(Failure::Domain)),
-                Err(_) => outcome(&result),
+            let result = match &result {
+                Ok(entries) => entries[n].result.clone().map_err(Failure::Domain),
+                Err(failure) => Err(failure.clone()),
             };
+            journal.end(tickets[n], result.as_ref());
+            let outcome = outcome(&result);
             log.event(self.who, format!("in that batch, {version}: {outcome:?}"));
             self.note(|key| {
                 key.events.push(Event { did: Did::Removed(version), start, end: log.now(), outcome });
@@ -226,7 +245,8 @@ impl Act<'_> {
                 gateway.objects.update_metadata(&bucket, &key, name, change).await.map(drop)
             })
         };
-        outcome(&self.call(operation, work, |_| did).await)
+        let intent = Intent::ChangeMetadata(VersionName::Kept(version));
+        outcome(&self.write((operation, intent), work, |_| did).await)
     }
 
     async fn hold(&self, version: VersionId, on: bool) {

@@ -16,7 +16,7 @@ const BASE: Duration = Duration::from_secs(15);
 const PER_BLOCK: Duration = Duration::from_secs(1);
 
 /// Whether a request through a gateway must be served, whatever goes wrong in this run.
-fn is_due(world: &World, gateway: usize) -> bool {
+pub(super) fn is_due(world: &World, gateway: usize) -> bool {
     let knobs = &world.knobs;
     let (struck, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
     let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host))

@@ -5,11 +5,11 @@
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
 //! healed the cluster answers. It also checks joining, removal and roles (`members`), and secrecy, key changes and
-//! forgeries (`encryption`).
+//! forgeries (`encryption`), and the change feed with its consumers (`feed`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options scan net seams secure log knobs forge` ← `world` ← `faults liveness inspect` ← `clients` ← `members` ←
-//! `operator k2v` ← `workload contend keep settle health encryption` ← `run` ← `meta` ← `command`.
+//! From below: `options failure scan net seams secure log knobs forge` ← `world` ← `faults liveness inspect` ← `clients feed::journal` ← `members` ←
+//! `operator k2v` ← `workload contend keep settle health encryption feed` ← `run` ← `meta` ← `command`.
 
 #[cfg(test)]
 mod bridged;
@@ -18,7 +18,9 @@ mod command;
 mod contend;
 mod content;
 mod encryption;
+mod failure;
 mod faults;
+mod feed;
 mod forge;
 mod health;
 #[cfg(test)]

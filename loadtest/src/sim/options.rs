@@ -45,6 +45,22 @@ pub enum Bug {
     BlockKeyReused,
     /// Gateways retire the old keys without sealing all rows again.
     RetireEarly,
+    /// Gateways count an event as stored in time although its date was sealed.
+    LateCounts,
+    /// Storage nodes lose the seals of feeds when they restart.
+    SealNotDurable,
+    /// During a layout change, readers seal a feed only on the old replica set.
+    SealOldSetOnly,
+    /// A webhook's cursor is saved before its events are delivered.
+    CursorBeforeDelivery,
+    /// Storage nodes drop trimmed events before a quorum knows of the gap.
+    DropBeforeGone,
+    /// Gateways send no event for a write that an earlier attempt has made.
+    EarlierTryNoEvent,
+    /// Gateways do not withdraw the events of attempts that failed.
+    NotWithdrawn,
+    /// Replication does not read an object again after sending it.
+    NoSecondRead,
 }
 
 /// What clients do.
@@ -175,6 +191,14 @@ impl Bug {
             Self::EtagInCondition => &[PlantedBug::EtagInCondition],
             Self::BlockKeyReused => &[PlantedBug::BlockKeyReused],
             Self::RetireEarly => &[PlantedBug::RetireEarly],
+            Self::LateCounts => &[PlantedBug::LateCounts],
+            Self::SealNotDurable => &[PlantedBug::SealNotDurable],
+            Self::SealOldSetOnly => &[PlantedBug::SealOldSetOnly],
+            Self::CursorBeforeDelivery => &[PlantedBug::CursorBeforeDelivery],
+            Self::DropBeforeGone => &[PlantedBug::DropBeforeGone],
+            Self::EarlierTryNoEvent => &[PlantedBug::EarlierTryNoEvent],
+            Self::NotWithdrawn => &[PlantedBug::NotWithdrawn],
+            Self::NoSecondRead => &[PlantedBug::NoSecondRead],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
         };
         bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
@@ -183,7 +207,11 @@ impl Bug {
     /// The workload that shows it.
     pub(super) fn workload(self) -> Workload {
         match self {
-            Self::AcceptWithoutCheck | Self::PromiseNotDurable | Self::NoWriteBack => Workload::Conditional,
+            Self::AcceptWithoutCheck
+            | Self::PromiseNotDurable
+            | Self::NoWriteBack
+            | Self::EarlierTryNoEvent
+            | Self::NotWithdrawn => Workload::Conditional,
             Self::UnheldLocks | Self::TriesStay | Self::ChangesUnseen => Workload::Versions,
             Self::NoFsync
             | Self::Dangerous
@@ -198,7 +226,13 @@ impl Bug {
             | Self::MisplacedAccepted
             | Self::EtagInCondition
             | Self::BlockKeyReused
-            | Self::RetireEarly => Workload::Objects,
+            | Self::RetireEarly
+            | Self::LateCounts
+            | Self::SealNotDurable
+            | Self::SealOldSetOnly
+            | Self::CursorBeforeDelivery
+            | Self::DropBeforeGone
+            | Self::NoSecondRead => Workload::Objects,
         }
     }
 
@@ -216,6 +250,21 @@ impl Bug {
     pub(super) fn needs_joining(self) -> bool {
         matches!(self, Self::InvitationTwice | Self::RosterGoesBack | Self::RemovalKeepsConnections)
     }
+
+    /// Whether only runs with a change feed can show it.
+    pub(super) fn needs_feed(self) -> bool {
+        matches!(
+            self,
+            Self::LateCounts
+                | Self::SealNotDurable
+                | Self::SealOldSetOnly
+                | Self::CursorBeforeDelivery
+                | Self::DropBeforeGone
+                | Self::EarlierTryNoEvent
+                | Self::NotWithdrawn
+                | Self::NoSecondRead
+        )
+    }
 }
 
 /// What to run.
@@ -231,6 +280,8 @@ pub struct Options {
     pub workload: Option<Workload>,
     /// Clients that use K2V, too.
     pub k2v: bool,
+    /// Whether the bucket has a change feed; drawn from the seed if not given.
+    pub feed: Option<bool>,
     /// Drawn from the seed if not given.
     pub members: Option<Members>,
     /// Whether some zones are behind NAT; drawn from the seed if not given.
@@ -254,6 +305,11 @@ impl Options {
     pub(super) fn encryption(&self) -> Option<Encryption> {
         let is_dishonest = self.dishonest.is_some_and(|dishonesty| dishonesty != Dishonesty::Off);
         self.encryption.or(is_dishonest.then_some(Encryption::On)).or(self.bug.map(|bug| bug.encryption().0))
+    }
+
+    /// What was asked for, or what the bug needs. `None` if the seed decides.
+    pub(super) fn feed(&self) -> Option<bool> {
+        self.feed.or(self.bug.map(Bug::needs_feed))
     }
 
     /// What was asked for, or what the bug needs. `None` if the seed decides.

@@ -3,7 +3,8 @@
 
 use super::bridged::behind_nat;
 use super::clients::{BUCKET, Failure, Site};
-use super::knobs::Knobs;
+use super::feed::Consumers;
+use super::knobs::{FeedKnobs, Knobs};
 use super::net::Inbound;
 use super::options::{Encryption, Members};
 use super::quiet::{self, BLOCK, ONE_WAY};
@@ -65,6 +66,31 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
         });
         delete.await.unwrap();
         assert_eq!(round_trips(start.elapsed()), 2, "conditional delete");
+    });
+}
+
+/// A gateway learns that the feed is open from its first write, and then sends that write's event alone.
+#[test]
+fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
+    on_a_cluster(|site| async move {
+        let now = Duration::ZERO;
+        put(&site, "key", 100, None, now).await.1.unwrap();
+        let feed = FeedKnobs { readers: 1, seal_delay: Duration::from_secs(1), ..FeedKnobs::default() };
+        let consumers = Consumers::start_with(&site, feed).await.unwrap();
+        let trips = async |len, condition| {
+            let (took, done) = put(&site, "key", len, condition, now).await;
+            done.unwrap();
+            round_trips(took)
+        };
+        assert_eq!(trips(100, None).await, 2, "first put");
+        // For long enough that the reader seals dates in between.
+        for _ in 0..10 {
+            assert_eq!(trips(100, None).await, 1, "plain put");
+            assert_eq!(trips(100, Some(Precondition::Present)).await, 2, "conditional put");
+            assert_eq!(trips(3 * BLOCK, None).await, 2, "put of blocks");
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(consumers.received_events(), 31);
     });
 }
 

@@ -3,6 +3,7 @@
 use super::clients::{BUCKET, Site};
 use super::contend::Contest;
 use super::faults::ledger::Ledger;
+use super::feed::Consumers;
 use super::knobs::Knobs;
 use super::log::{FAULT, Log};
 use super::options::{Bug, Options};
@@ -51,10 +52,13 @@ pub(super) async fn whole(options: &Options) -> Report {
     let contest = Contest::default();
     let ready = async {
         set_up(&world).await?;
-        encryption::set_up(&site).await
+        encryption::set_up(&site).await?;
+        Consumers::start(&site).await
     };
     match ready.await {
-        Ok(()) => rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice)).await,
+        Ok(feed) => {
+            rounds(&site, &contest, options.k2v || options.bug == Some(Bug::WrittenTwice), feed).await;
+        }
         Err(error) => world.fault(format!("set-up failed: {error:#}")),
     }
     members::check_roles(&site).await;
@@ -127,7 +131,7 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
 }
 
 /// Clients and faults, then peace, then everything is read; maybe more than once.
-pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
+pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Option<Consumers>) {
     let world = &site.world;
     let shelf = keep::Shelf::default();
     let items = k2v::Items::new(world.clone(), site.counts.clone());
@@ -146,6 +150,9 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
         encryption::start_round(site, until);
+        if let Some(feed) = &feed {
+            feed.start_round(until);
+        }
         let following = futures::future::join_all(followers.into_iter().map(|f| f.run(until)));
         world.tester.spawn("restarts", contend::restarts(world.clone(), until));
         let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
@@ -173,7 +180,11 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool) {
         answers(site).await;
         settle::settle(world, &ledger).await;
         encryption::before_reads(site, round == world.knobs.rounds).await;
+        let rest = world.log.now();
         at_rest(site).await;
+        if let Some(feed) = &feed {
+            feed.check(rest).await;
+        }
         contest.read_all(site).await;
         shelf.at_rest(site).await;
         if let Some(items) = &items {

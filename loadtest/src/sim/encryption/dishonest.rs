@@ -107,7 +107,7 @@ pub(super) async fn store_inventions(site: Site) {
             continue;
         }
         let Ok(commit) = node.rows.plane().map(|plane| plane.commit.clone()) else { return };
-        let job = Job::rows(WriteRows { mode: WriteMode::Merge, rows: vec![row] });
+        let job = Job::rows(WriteRows::new(WriteMode::Merge, vec![row]));
         if world.run_on(host, |_| async move { commit.submit(job).await.is_ok() }).await == Some(true) {
             world
                 .log

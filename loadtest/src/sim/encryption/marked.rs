@@ -17,7 +17,7 @@ use hayloft_common::schema::{KeyId, ObjectMetadata, Permissions};
 use hayloft_common::{block, codec};
 use hayloft_gateway::domain::{
     Body, BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, ListUploads, NamedPart,
-    NewBucket, NewKey, Precondition, PutObject, RequestedEncryption, TokenChange, UploadRef,
+    NewBucket, NewKey, Precondition, PutObject, RequestedEncryption, Shard, TokenChange, UploadRef,
 };
 use hayloft_proto::k2v::insert_of;
 use md5::{Digest as _, Md5};
@@ -173,6 +173,9 @@ pub(super) async fn ensure_key(front: &Front, id: &KeyId, secret: &str) -> Resul
 
 pub(super) async fn store(site: &Site) -> anyhow::Result<()> {
     persist(site, store_records).await?;
+    if site.world.knobs.feed.is_some() {
+        persist(site, open_feed).await?;
+    }
     persist(site, store_objects).await?;
     persist(site, store_uploads).await?;
     persist(site, swap).await
@@ -189,6 +192,15 @@ async fn store_records(front: Front) -> Result<(), DomainError> {
     control.create_admin_token(TokenChange::default()).await?;
     let item = insert_of("p", "s", Context::new(), Some(Bytes::from_static(ITEM_MARK.as_bytes())));
     front.k2v.insert(bucket.id(), vec![item]).await.map_err(|error| as_domain(&error))
+}
+
+/// Events carry the `ETag` of their object, so those of the marked data must stay secret too.
+async fn open_feed(front: Front) -> Result<(), DomainError> {
+    let bucket = front.gateway.control.resolve(BUCKET).await?;
+    for shard in Shard::all(&bucket.row) {
+        front.gateway.feed.open(shard).await?;
+    }
+    Ok(())
 }
 
 fn put_request(bucket: &Arc<Bucket>, key: &str) -> PutObject {

@@ -17,6 +17,7 @@ use hayloft_proto::error::RpcError;
 use hayloft_proto::hello::Role;
 use hayloft_proto::join::Registrar;
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
+use hayloft_proto::message::feed::{EventPage, ReadEvents};
 use hayloft_proto::message::k2v::{
     K2vEntryRow, ReadK2vItems, ReadK2vItemsReply, ReadK2vRange, ReadK2vRangeReply,
 };
@@ -146,6 +147,19 @@ impl State {
         }
     }
 
+    /// The genuine event stays beside the forgery, because replacing it would withhold it.
+    fn add_forged_event(&mut self, page: &mut EventPage) {
+        let mut copies = page.events.clone();
+        self.forge::<ReadEvents>(
+            TableId::Feed,
+            Asked::Range,
+            copies.iter_mut().map(|event| &mut *event.row).collect(),
+        );
+        let forged = copies.into_iter().zip(&page.events).find(|(copy, genuine)| copy != *genuine);
+        let forged = forged.map(|(copy, _)| copy);
+        page.events.extend(forged);
+    }
+
     /// What the node sends instead of an honest reply.
     fn alter(&mut self, method: u16, head: &[u8], honest: Bytes) -> Result<Bytes, MessageError> {
         Ok(match method {
@@ -199,6 +213,11 @@ impl State {
                 });
                 // Each entry names its sort key, so its row is checked like that of a point read.
                 self.forge::<ReadK2vRange>(TableId::K2vItem, Asked::Row, rows.collect());
+                message::encode(&reply)
+            }
+            ReadEvents::METHOD => {
+                let mut reply: EventPage = message::decode(ReadEvents::NAME, &honest)?;
+                self.add_forged_event(&mut reply);
                 message::encode(&reply)
             }
             _ => honest,

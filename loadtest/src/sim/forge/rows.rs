@@ -5,6 +5,7 @@ use hayloft_common::codec;
 use hayloft_common::crypt::{Generation, Keys, MAX_GENERATION, Ring, Sealed};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
+use hayloft_common::schema::feed::{Cause, Change, ChangeKind, EventBody, EventState, FeedEntry, FeedRow};
 use hayloft_common::schema::{
     AdminTokenRow, AliasRow, BucketRow, K2vItemRow, KeyRow, ManifestRow, ObjectData, ObjectDetail,
     ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartRow, PartState, Permissions, SettingsRow,
@@ -75,6 +76,7 @@ impl Attempt {
             TableId::Manifest => self.forge_as::<ManifestRow>(row, donors),
             TableId::K2vItem => self.forge_as::<K2vItemRow>(row, donors),
             TableId::Settings => self.forge_as::<SettingsRow>(row, donors),
+            TableId::Feed => self.forge_as::<FeedRow>(row, donors),
             TableId::BlockRef | TableId::Floor => None,
         }
     }
@@ -297,6 +299,47 @@ impl Forgeable for K2vItemRow {
 
     fn graft(&mut self, donor: Self, _: usize) {
         self.item = donor.item;
+    }
+}
+
+/// Only events with a body are forged: marks, cursors and withdrawals are not authenticated.
+impl Forgeable for FeedRow {
+    fn flip(&mut self, choice: usize) {
+        let FeedEntry::Event { date, stamp, state } = &mut self.entry else { return };
+        match (choice % 4, &mut *state) {
+            (0, _) => *date -= 1,
+            (1, _) => *stamp = LATEST,
+            (2, EventState::Tentative(body)) => *state = EventState::Committed(body.clone()),
+            (
+                _,
+                EventState::Tentative(EventBody::Sealed(sealed))
+                | EventState::Committed(EventBody::Sealed(sealed)),
+            ) => {
+                flip_sealed(Some(sealed), choice);
+            }
+            _ => {}
+        }
+    }
+
+    fn strip(&mut self) {
+        if let FeedEntry::Event { state, .. } = &mut self.entry {
+            let change = Change {
+                kind: ChangeKind::Delete,
+                key: FORGED.into(),
+                version: None,
+                size: 0,
+                etag: String::new(),
+            };
+            *state = EventState::Committed(EventBody::Plain { time_ms: 0, change, cause: Cause::default() });
+        }
+    }
+
+    fn graft(&mut self, donor: Self, _: usize) {
+        if let (FeedEntry::Event { state, .. }, FeedEntry::Event { state: theirs, .. }) =
+            (&mut self.entry, donor.entry)
+        {
+            *state = theirs;
+        }
     }
 }
 

@@ -1,10 +1,13 @@
 //! What a seed decides before anything runs: how many hosts, where, how far apart, and settings drawn small or odd.
 
+mod consumers;
 mod encryption;
+mod feed;
 mod members;
 mod nat;
 mod topology;
 
+pub(super) use consumers::{FeedKnobs, Trimming};
 pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival};
 
 use super::faults::mix::Mix;
@@ -94,6 +97,8 @@ pub(super) struct Knobs {
     pub(super) members: MemberKnobs,
     pub(super) nat: Nat,
     pub(super) encryption: EncryptionKnobs,
+    /// `None` if the bucket has no change feed.
+    pub(super) feed: Option<FeedKnobs>,
 }
 
 /// Weights of the kinds of request.
@@ -185,6 +190,7 @@ impl Knobs {
         knobs.draw_members(options);
         knobs.draw_nat(options);
         knobs.draw_encryption(options);
+        knobs.draw_feed(options);
         knobs
     }
 
@@ -284,6 +290,7 @@ impl Knobs {
             members: MemberKnobs::default(),
             nat: Nat::default(),
             encryption: EncryptionKnobs::default(),
+            feed: None,
         }
     }
 }

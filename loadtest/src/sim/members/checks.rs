@@ -127,7 +127,7 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
         let is_bridge = world.knobs.members.bridges.contains(&from);
         let data_refusal =
             if has_role(from) || is_bridge { RemoteCode::Forbidden } else { RemoteCode::NotReady };
-        expect_refusal(site, pair, WriteRows { mode: WriteMode::Put, rows: Vec::new() }, data_refusal).await;
+        expect_refusal(site, pair, WriteRows::new(WriteMode::Put, Vec::new()), data_refusal).await;
         expect_refusal(site, pair, ListWorkers {}, RemoteCode::Forbidden).await;
         expect_refusal(site, pair, StageChanges { staged: StagedChanges::default() }, RemoteCode::Forbidden)
             .await;

@@ -201,8 +201,19 @@ impl World {
             env,
         };
         let number = host - self.knobs.storage.len();
+        let hooks = self.state.lock().gateway_hooks.clone();
+        for hook in hooks {
+            hook(&front);
+        }
         self.state.lock().gateways[number] = Some(front);
         Ok(())
+    }
+
+    /// Calls `hook` for every gateway that is up, and whenever one starts.
+    pub(in crate::sim) fn on_gateway_start(&self, hook: impl Fn(&Front) + Send + Sync + 'static) {
+        let running = self.state.lock().gateways.clone();
+        running.iter().flatten().for_each(&hook);
+        self.state.lock().gateway_hooks.push(Arc::new(hook));
     }
 
     /// Stops a host as a power cut does (of the machine, if the others are not told; else they get resets). What its
@@ -239,6 +250,9 @@ impl World {
 
     /// Crashes everything for good.
     pub(in crate::sim) fn end(&self) {
+        // Hooks may refer to the world, which would then never be freed.
+        let hooks = std::mem::take(&mut self.state.lock().gateway_hooks);
+        drop(hooks);
         for host in self.hosts() {
             self.crash(host, false, 0);
             self.roster_disk(host).forget_observers();

@@ -101,10 +101,14 @@ pub(super) struct Front {
     pub(super) resealer: Arc<Resealer>,
 }
 
+type GatewayHook = Arc<dyn Fn(&Front) + Send + Sync>;
+
 struct State {
     hosts: Vec<Host>,
     storage: Vec<Storage>,
     gateways: Vec<Option<Front>>,
+    /// See [`World::on_gateway_start`].
+    gateway_hooks: Vec<GatewayHook>,
     round: u32,
     /// Requests that nodes had refused for their sender's role when they crashed.
     forbidden: u64,
@@ -192,6 +196,7 @@ impl World {
             hosts,
             storage,
             gateways,
+            gateway_hooks: Vec::new(),
             round: 0,
             forbidden: 0,
             rejections: Vec::new(),

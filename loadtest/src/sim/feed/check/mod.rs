@@ -1,0 +1,265 @@
+//! The checks of the change feed, as pure functions of what clients were told and what consumers received.
+
+#[cfg(test)]
+mod tests;
+
+use crate::check::{Fault, Violation};
+use crate::history::Outcome;
+use hayloft_common::schema::feed::{ChangeKind, Cursor, Event};
+use hayloft_common::stamp::Stamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// A client's write. The checks identify it by its position in the journal.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct Write {
+    /// The request id of its events: the position of the request's first write.
+    pub(super) request: usize,
+    pub(super) key: String,
+    pub(super) kind: ChangeKind,
+    /// The version that the request or its response names.
+    pub(super) version: Option<String>,
+    /// The size of the object that it creates.
+    pub(super) size: Option<u64>,
+    pub(super) etag: Option<String>,
+    pub(super) start: Duration,
+    /// `Duration::MAX` while it is in progress.
+    pub(super) end: Duration,
+    pub(super) outcome: Outcome,
+}
+
+/// Dates whose events a consumer was told it has lost.
+#[derive(Clone, Debug)]
+pub(super) struct ReportedGap {
+    pub(super) dates: RangeInclusive<u64>,
+    pub(super) at: Duration,
+}
+
+/// What one consumer has received.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Received {
+    /// When it had subscribed. Only writes that begin later are owed to it.
+    pub(super) since: Duration,
+    /// The positions of the writes of which it has an event.
+    pub(super) writes: BTreeSet<usize>,
+    pub(super) gaps: Vec<ReportedGap>,
+}
+
+/// The dates of each write's events, wherever they were seen.
+pub(super) type Dates = BTreeMap<usize, BTreeSet<u64>>;
+
+/// The size and ETag of a key's current object. `None` if it has none.
+pub(super) type Current = Option<(u64, String)>;
+
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { request, kind, outcome, .. } = self;
+        let version = self.version.as_deref().unwrap_or("null");
+        write!(f, "request {request} ({kind:?} of version {version}, {outcome:?}, since {:.3?})", self.start)
+    }
+}
+
+impl Write {
+    fn is_acked(&self) -> bool {
+        self.outcome == Outcome::Acked
+    }
+
+    fn removes_version(&self) -> bool {
+        self.kind == ChangeKind::Delete && self.version.is_some()
+    }
+
+    /// Whether this write may be the reason why its key has this state.
+    pub(super) fn may_cause(&self, current: &Current) -> bool {
+        let size = current.as_ref().map(|(size, _)| *size);
+        let can_leave_it = self.removes_version() || self.kind == ChangeKind::Metadata || self.size == size;
+        self.outcome != Outcome::Refused && can_leave_it
+    }
+}
+
+pub(super) fn violation(key: &str, what: String) -> Violation {
+    Violation { key: key.to_owned(), what: Fault::Content(what) }
+}
+
+/// The position of the write that an event with this request id and version belongs to.
+pub(super) fn write_of(writes: &[Write], request_id: &str, version: Option<&str>) -> Option<usize> {
+    let request: usize = request_id.parse().ok()?;
+    let mut batch = (request..writes.len()).take_while(|position| writes[*position].request == request);
+    let first = batch.next()?;
+    Some(batch.find(|position| writes[*position].version.as_deref() == version).unwrap_or(first))
+}
+
+pub(super) fn write_of_event(writes: &[Write], event: &Event) -> Option<usize> {
+    write_of(writes, &event.cause.request_id, event.change.version.as_deref())
+}
+
+/// Groups of acknowledged writes, of which one each has certainly changed something.
+///
+/// Deleting a version succeeds even if it is gone already, so its deletions form one group. They form none if one with an unknown
+/// outcome may have come first. Every other acknowledged write is a group of its own.
+pub(super) fn certain_changes(writes: &[Write]) -> Vec<Vec<usize>> {
+    let (mut groups, mut removals) = (Vec::new(), BTreeMap::<_, Vec<usize>>::new());
+    for (position, write) in writes.iter().enumerate() {
+        if write.removes_version() && write.outcome != Outcome::Refused {
+            removals.entry((&write.key, &write.version)).or_default().push(position);
+        } else if write.is_acked() {
+            groups.push(vec![position]);
+        }
+    }
+    for mut group in removals.into_values() {
+        let acked = group.iter().map(|position| &writes[*position]).filter(|write| write.is_acked());
+        let Some(gone_at) = acked.map(|write| write.end).min() else { continue };
+        group.retain(|position| writes[*position].start <= gone_at);
+        if group.iter().all(|position| writes[*position].is_acked()) {
+            groups.push(group);
+        }
+    }
+    groups
+}
+
+/// N1 to N3: the changes of the keys that `covers` selects, for which a consumer has neither an event nor a gap.
+///
+/// A gap excuses a write only if it was reported after the write began, and contains the date of one of the write's events. If nobody
+/// has seen such an event, the first condition is enough.
+pub(super) fn missing(
+    writes: &[Write],
+    received: &Received,
+    dates: &Dates,
+    covers: impl Fn(&str) -> bool,
+) -> Vec<usize> {
+    let is_accounted_for = |position: &usize| {
+        let (write, dates) = (&writes[*position], dates.get(position));
+        let excuses = |gap: &ReportedGap| {
+            gap.at >= write.start
+                && dates.is_none_or(|dates| dates.iter().any(|date| gap.dates.contains(date)))
+        };
+        write.start <= received.since
+            || !covers(&write.key)
+            || received.writes.contains(position)
+            || received.gaps.iter().any(excuses)
+    };
+    let groups = certain_changes(writes).into_iter().filter(|group| !group.iter().any(is_accounted_for));
+    groups.filter_map(|group| group.first().copied()).collect()
+}
+
+/// What is wrong with a batch that continues at `before`. Dates of different generations are not compared.
+pub(super) fn disorder(before: Cursor, events: &[Event], after: Cursor) -> Option<String> {
+    let floor = if before.generation == after.generation { before.date } else { 0 };
+    if after < before {
+        Some(format!("the cursor went back from {before} to {after}"))
+    } else if !events.is_sorted_by_key(|event| event.date) {
+        Some("its events are not sorted by date".into())
+    } else {
+        let outside = events.iter().find(|event| event.date <= floor || event.date > after.date)?;
+        Some(format!("the date {} is not between the cursors {before} and {after}", outside.date))
+    }
+}
+
+/// Events that belong to no write, to a refused one, or that describe theirs wrongly.
+pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation> {
+    let judge = |event: &Event| {
+        let what = match write_of_event(writes, event).map(|position| &writes[position]) {
+            None => format!("an event of no client's write: {event:?}"),
+            Some(write) if write.outcome == Outcome::Refused => format!("an event of the refused {write}"),
+            Some(write) if !describes(event, write) => {
+                format!("{:?} does not describe {write}", event.change)
+            }
+            Some(_) => return None,
+        };
+        Some(violation(&event.change.key, what))
+    };
+    events.iter().filter_map(judge).collect()
+}
+
+/// The refused writes of which a consumer has an event.
+pub(super) fn refused(writes: &[Write], received: &Received) -> Vec<Violation> {
+    let all = received.writes.iter().map(|position| &writes[*position]);
+    let refused = all.filter(|write| write.outcome == Outcome::Refused);
+    refused.map(|write| violation(&write.key, format!("an event of the refused {write}"))).collect()
+}
+
+fn describes(Event { change, .. }: &Event, write: &Write) -> bool {
+    let knows_version = write.is_acked() || write.version.is_some();
+    (&change.key, change.kind) == (&write.key, write.kind)
+        && (!knows_version || change.version.as_ref().filter(|id| *id != "null") == write.version.as_ref())
+        && write.size.is_none_or(|size| size == change.size)
+        && write.etag.as_ref().is_none_or(|etag| *etag == change.etag)
+}
+
+/// The highest sequencer of each write that has certainly changed something and has an event.
+fn sequencers(writes: &[Write], events: &[Event]) -> BTreeMap<usize, Stamp> {
+    let certain: BTreeSet<usize> =
+        certain_changes(writes).into_iter().filter(|group| group.len() == 1).flatten().collect();
+    let mut stamps = BTreeMap::new();
+    for event in events {
+        if let Some(position) = write_of_event(writes, event).filter(|position| certain.contains(position)) {
+            let stamp = stamps.entry(position).or_insert(event.stamp);
+            *stamp = event.stamp.max(*stamp);
+        }
+    }
+    stamps
+}
+
+/// N4: acknowledged writes whose sequencer is not above that of a write of their key that had ended before they began.
+pub(super) fn misordered(writes: &[Write], events: &[Event]) -> Vec<Violation> {
+    let mut by_key: BTreeMap<&str, Vec<(Stamp, &Write)>> = BTreeMap::new();
+    for (position, stamp) in sequencers(writes, events) {
+        by_key.entry(&writes[position].key).or_default().push((stamp, &writes[position]));
+    }
+    let mut found = Vec::new();
+    for (key, mut sequence) in by_key {
+        sequence.sort_by_key(|(stamp, write)| (*stamp, std::cmp::Reverse(write.start)));
+        let mut begun_last: Option<&Write> = None;
+        for (_, write) in sequence {
+            if let Some(later) = begun_last.filter(|other| write.end < other.start) {
+                found.push(violation(
+                    key,
+                    format!("N4: {later} has no higher sequencer than the earlier {write}"),
+                ));
+            }
+            begun_last = begun_last.into_iter().chain([write]).max_by_key(|write| write.start);
+        }
+    }
+    found
+}
+
+/// N4 for concurrent writes: a key must end as the write with the highest sequencer left it, or one whose sequencer is unknown.
+pub(super) fn wrong_last_event(
+    writes: &[Write],
+    events: &[Event],
+    key: &str,
+    current: &Current,
+) -> Option<Violation> {
+    let stamps = sequencers(writes, events);
+    let of_key = || writes.iter().enumerate().filter(|(_, write)| write.key == key);
+    let (_, last) = of_key().filter_map(|(position, _)| Some((stamps.get(&position)?, position))).max()?;
+    let etag = current.as_ref().map(|(_, etag)| etag);
+    let explains = |(position, write): (usize, &Write)| {
+        (position == last || !stamps.contains_key(&position))
+            && write.may_cause(current)
+            && write.etag.as_ref().is_none_or(|own| Some(own) == etag)
+    };
+    let what = || format!("N4: {} has the highest sequencer, but the key ends as {current:?}", writes[last]);
+    (!of_key().any(explains)).then(|| violation(key, what()))
+}
+
+/// Changes of `key` that a waiter has not noticed in time. `looks` are the times at which its reads ended, in order. `deadline` gives
+/// the time by which it must have noticed a write, if there is one.
+pub(super) fn unnoticed(
+    writes: &[Write],
+    key: &str,
+    looks: &[Duration],
+    deadline: impl Fn(&Write) -> Option<Duration>,
+) -> Vec<Violation> {
+    let judge = |group: Vec<usize>| {
+        let group = || group.iter().map(|position| &writes[*position]);
+        let (first, last) =
+            (group().min_by_key(|write| write.start)?, group().max_by_key(|write| write.end)?);
+        let deadline = deadline(last).filter(|_| first.key == key)?;
+        let look = looks.get(looks.partition_point(|look| *look < first.start));
+        let what = || format!("a waiter had not noticed {first} at {deadline:.3?}");
+        look.is_none_or(|look| *look > deadline).then(|| violation(key, what()))
+    };
+    certain_changes(writes).into_iter().filter_map(judge).collect()
+}

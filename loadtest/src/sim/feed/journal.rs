@@ -1,0 +1,191 @@
+//! The journal of the clients' writes. Each request gets a number, which its events carry as their request id.
+
+use super::check::Write;
+use crate::history::Outcome;
+use crate::sim::failure::Failure;
+use crate::sim::world::World;
+use futures::future::{BoxFuture, Either};
+use hayloft_common::schema::feed::{Cause, ChangeKind};
+use hayloft_gateway::domain::{Deleted, DomainError, PutDone, VersionName, caused_by};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What a client asks for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::sim) enum Intent {
+    /// A put, copy or completion of an object with this size.
+    Create(ChangeKind, u64),
+    /// Deletes the current object.
+    Delete,
+    RemoveVersion(VersionName),
+    ChangeMetadata(VersionName),
+}
+
+/// A write that has begun.
+#[derive(Clone, Copy)]
+pub(in crate::sim) struct Ticket {
+    position: usize,
+    request: usize,
+    kind: ChangeKind,
+}
+
+/// What a successful response adds to the journal.
+pub(in crate::sim) trait Response {
+    fn fill_in(&self, write: &mut Write);
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(in crate::sim) struct Journal {
+    world: World,
+    writes: Arc<Mutex<Vec<Write>>>,
+    /// The number of writes in progress, and when the last one ended.
+    activity: Arc<Mutex<(usize, Duration)>>,
+}
+
+fn version_id(name: VersionName) -> Option<String> {
+    (name != VersionName::Null).then(|| name.to_string())
+}
+
+impl Response for PutDone {
+    fn fill_in(&self, write: &mut Write) {
+        (write.version, write.etag) = (version_id(self.version), Some(self.etag.clone()));
+    }
+}
+
+impl Response for Deleted {
+    fn fill_in(&self, write: &mut Write) {
+        if write.kind == ChangeKind::DeleteMarker {
+            write.version = self.marker.and_then(version_id);
+        }
+    }
+}
+
+impl<A: Response, B: Response> Response for Either<A, B> {
+    fn fill_in(&self, write: &mut Write) {
+        match self {
+            Self::Left(response) => response.fill_in(write),
+            Self::Right(response) => response.fill_in(write),
+        }
+    }
+}
+
+impl Response for () {
+    fn fill_in(&self, _: &mut Write) {}
+}
+
+/// Whether the request was never sent, or S3 answers the error with a 4xx status.
+fn is_refusal(failure: &Failure) -> bool {
+    use DomainError as E;
+    matches!(
+        failure,
+        Failure::Down
+            | Failure::Domain(
+                E::PreconditionFailed { .. }
+                    | E::NoSuchKey { .. }
+                    | E::NoSuchVersion { .. }
+                    | E::NoSuchUpload { .. }
+                    | E::DeleteMarker { .. }
+                    | E::Locked { .. }
+                    | E::Conflict
+            )
+    )
+}
+
+impl Ticket {
+    /// Makes this request the cause of the writes in `work`.
+    pub(in crate::sim) fn tag<T: 'static>(
+        self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> BoxFuture<'static, T> {
+        // Webhooks hear of a change of metadata only if it has the name of an operation on tags or ACLs.
+        let operation = if self.kind == ChangeKind::Metadata { "PutObjectTagging" } else { "" };
+        let cause =
+            Cause { operation: operation.into(), request_id: self.request.to_string(), ..Cause::default() };
+        Box::pin(caused_by(cause, Box::pin(work)))
+    }
+}
+
+impl Journal {
+    pub(in crate::sim) fn new(world: World) -> Self {
+        Self { world, writes: Arc::default(), activity: Arc::default() }
+    }
+
+    pub(in crate::sim) fn begin(&self, key: &str, intent: Intent) -> Ticket {
+        self.add(key, intent, None, self.world.log.now())
+    }
+
+    /// Begins a request that repeats those since `start`. It may report the write of one of them as its own.
+    pub(in crate::sim) fn begin_repeat(&self, key: &str, intent: Intent, start: Duration) -> Ticket {
+        self.add(key, intent, None, start)
+    }
+
+    /// Begins one request with several writes.
+    pub(in crate::sim) fn begin_batch(
+        &self,
+        key: &str,
+        intents: impl Iterator<Item = Intent>,
+    ) -> Vec<Ticket> {
+        let request = self.writes.lock().len();
+        intents.map(|intent| self.add(key, intent, Some(request), self.world.log.now())).collect()
+    }
+
+    fn add(&self, key: &str, intent: Intent, request: Option<usize>, start: Duration) -> Ticket {
+        let (kind, version, size) = match intent {
+            Intent::Create(kind, size) => (kind, None, Some(size)),
+            Intent::Delete if self.world.knobs.versions => (ChangeKind::DeleteMarker, None, None),
+            Intent::Delete => (ChangeKind::Delete, None, None),
+            Intent::RemoveVersion(name) => (ChangeKind::Delete, version_id(name), None),
+            Intent::ChangeMetadata(name) => (ChangeKind::Metadata, version_id(name), None),
+        };
+        let mut writes = self.writes.lock();
+        let position = writes.len();
+        let request = request.unwrap_or(position);
+        let (key, end, outcome) = (key.to_owned(), Duration::MAX, Outcome::Unknown);
+        writes.push(Write { request, key, kind, version, size, etag: None, start, end, outcome });
+        self.activity.lock().0 += 1;
+        Ticket { position, request, kind }
+    }
+
+    /// Waits for the response to a write, and records it.
+    pub(in crate::sim) async fn record<T: Response>(
+        &self,
+        ticket: Ticket,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let result = request.await;
+        self.end(ticket, result.as_ref());
+        result
+    }
+
+    pub(in crate::sim) fn end(&self, ticket: Ticket, result: Result<&impl Response, &Failure>) {
+        let mut writes = self.writes.lock();
+        let write = &mut writes[ticket.position];
+        write.end = self.world.log.now();
+        let mut activity = self.activity.lock();
+        *activity = (activity.0 - 1, write.end);
+        match result {
+            Ok(response) => {
+                write.outcome = Outcome::Acked;
+                response.fill_in(write);
+            }
+            Err(failure) if is_refusal(failure) => write.outcome = Outcome::Refused,
+            Err(_) => {}
+        }
+        if self.world.knobs.feed.is_some() {
+            self.world.log.event("t", format!("[{}] {write}", write.key));
+        }
+    }
+
+    /// When the last write ended. `Duration::MAX` while one is in progress.
+    pub(super) fn last_activity(&self) -> Duration {
+        let (in_progress, last_end) = *self.activity.lock();
+        if in_progress > 0 { Duration::MAX } else { last_end }
+    }
+
+    /// Looks at all writes so far, in the order in which they began.
+    pub(super) fn read<T>(&self, look: impl FnOnce(&[Write]) -> T) -> T {
+        look(&self.writes.lock())
+    }
+}

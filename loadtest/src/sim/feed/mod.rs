@@ -1,0 +1,166 @@
+//! The change feed while clients work and faults strike: direct readers, trimming, a webhook, replication and waiters, and the checks
+//! of the invariants N1 to N4 (`common/docs/change-feed.md`).
+//!
+//! Every consumer is compared with the journal of the clients' writes, once the cluster has converged.
+
+mod check;
+mod journal;
+mod other_store;
+mod readers;
+mod receiver;
+mod shared;
+mod stored;
+mod targets;
+#[cfg(test)]
+mod tests;
+mod trimming;
+mod waiters;
+
+pub(super) use journal::{Intent, Journal, Response};
+
+use super::clients::{BUCKET, Failure, Site};
+use super::knobs::{FeedKnobs, Trimming};
+use crate::check::Violation;
+use anyhow::Context as _;
+use check::Current;
+use hayloft_gateway::domain::{DomainError, Shard};
+use readers::Reader;
+use shared::{Shared, Task};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use targets::Targets;
+use waiters::Waiter;
+
+/// For consumers to subscribe on a healthy cluster.
+const SUBSCRIBE_WITHIN: Duration = Duration::from_mins(1);
+/// For consumers to catch up on a converged cluster. A webhook's longest backoff is 5 minutes.
+const CATCH_UP_WITHIN: Duration = Duration::from_mins(12);
+/// Violations of one kind that are reported.
+const SHOWN: usize = 10;
+
+/// All consumers of a run. They stop when it is dropped.
+pub(super) struct Consumers {
+    shared: Arc<Shared>,
+    readers: Vec<Arc<Reader>>,
+    targets: Arc<Targets>,
+    waiters: Vec<Arc<Waiter>>,
+    _tasks: Vec<Task>,
+}
+
+impl Consumers {
+    /// Starts the consumers that the seed has drawn, before any fault. `None` in a run without a feed.
+    pub(super) async fn start(site: &Site) -> anyhow::Result<Option<Self>> {
+        let Some(knobs) = site.world.knobs.feed else { return Ok(None) };
+        Self::start_with(site, knobs).await.map(Some)
+    }
+
+    pub(super) async fn start_with(site: &Site, knobs: FeedKnobs) -> anyhow::Result<Self> {
+        let world = &site.world;
+        let front = world.front(0).context("the first gateway is down")?;
+        let shared = Arc::new(Shared::new(site.clone(), knobs, front.gateway.control.resolve(BUCKET).await?));
+        world.on_gateway_start(move |front| front.gateway.feed.set_seal_delay(knobs.seal_delay));
+        let (targets, mut tasks) = Targets::start(&shared).await?;
+        let mut readers = Vec::new();
+        for shard in Shard::all(&shared.bucket.row) {
+            readers.extend((0..knobs.readers).map(|number| Reader::new(shared.clone(), shard, number)));
+        }
+        let waiters = Waiter::all(&shared);
+        tasks.extend(readers.iter().map(|reader| shared.spawn("feed reader", reader.clone().run())));
+        tasks.extend(waiters.iter().map(|waiter| shared.spawn("object waiter", waiter.clone().run())));
+        if knobs.trimming != Trimming::Never {
+            tasks.push(shared.spawn("feed trimmer", trimming::run(shared.clone())));
+            tasks.push(shared.spawn("feed sampler", stored::sample(shared.clone())));
+        }
+        let consumers = Self { shared, readers, targets, waiters, _tasks: tasks };
+        if !knobs.starts_late {
+            consumers.subscribed().await?;
+        }
+        Ok(consumers)
+    }
+
+    /// The number of different events that direct readers have received.
+    #[cfg(test)]
+    pub(super) fn received_events(&self) -> usize {
+        self.shared.events().len()
+    }
+
+    /// Consumers crash and targets fail until `until`.
+    pub(super) fn start_round(&self, until: Duration) {
+        self.shared.start_round(until);
+    }
+
+    async fn subscribed(&self) -> anyhow::Result<()> {
+        let deadline = self.shared.now() + SUBSCRIBE_WITHIN;
+        while !self.targets.is_subscribed() || !self.readers.iter().all(|reader| reader.is_subscribed()) {
+            anyhow::ensure!(self.shared.now() < deadline, "the feed cannot be opened on a healthy cluster");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
+
+    /// Runs all checks, on a cluster that has converged. The final writes of the round began at `rest`.
+    pub(super) async fn check(&self, rest: Duration) {
+        let site = &self.shared.site;
+        match self.violations(rest).await {
+            Ok(found) => {
+                for violation in found.iter().flat_map(|of_one_kind| of_one_kind.iter().take(SHOWN)) {
+                    self.shared.violated(violation.clone());
+                }
+            }
+            Err(error) => site.world.fault(format!("{error:#}")),
+        }
+    }
+
+    async fn violations(&self, rest: Duration) -> anyhow::Result<Vec<Vec<Violation>>> {
+        self.subscribed().await?;
+        let objects = self.objects().await?;
+        let behind = self.catch_up(&objects).await;
+        let unnoticed = Waiter::check(&self.waiters, rest).await;
+        trimming::check(&self.shared).await?;
+        let events = self.shared.events();
+        Ok(self.shared.site.journal.read(|writes| {
+            let last =
+                objects.iter().filter_map(|(key, now)| check::wrong_last_event(writes, &events, key, now));
+            let (wrong, misordered) =
+                (check::wrong_events(writes, &events), check::misordered(writes, &events));
+            vec![behind, unnoticed, wrong, misordered, last.collect()]
+        }))
+    }
+
+    /// Waits until every consumer has all that it is owed. Returns what is still missing at the deadline.
+    async fn catch_up(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
+        let (deadline, mut pause) = (self.shared.now() + CATCH_UP_WITHIN, Duration::from_secs(1));
+        loop {
+            tokio::time::sleep(pause).await;
+            let mut behind: Vec<Violation> =
+                self.readers.iter().flat_map(|reader| reader.missing()).collect();
+            behind.extend(self.targets.missing(objects));
+            if behind.is_empty() || self.shared.now() >= deadline {
+                return behind;
+            }
+            pause = (2 * pause).min(Duration::from_mins(1));
+        }
+    }
+
+    /// The current object of every key that was written.
+    async fn objects(&self) -> anyhow::Result<BTreeMap<String, Current>> {
+        let site = &self.shared.site;
+        let keys: BTreeSet<String> =
+            site.journal.read(|writes| writes.iter().map(|w| w.key.clone()).collect());
+        let mut objects = BTreeMap::new();
+        for key in keys {
+            let (bucket, name) = (self.shared.bucket.clone(), key.clone());
+            let head = site.call(0, |front| {
+                Box::pin(async move { front.gateway.objects.head(&bucket, &name, None).await })
+            });
+            let current = match head.await {
+                Ok(head) => Some((head.version.size, head.version.etag)),
+                Err(Failure::Domain(DomainError::NoSuchKey { .. })) => None,
+                Err(failure) => anyhow::bail!("cannot read [{key}] at rest: {failure}"),
+            };
+            objects.insert(key, current);
+        }
+        Ok(objects)
+    }
+}

@@ -1,0 +1,182 @@
+//! Direct readers of one shard's feed. They crash, forget what they have not saved, and resume on another gateway.
+
+use super::check::{self, Received, ReportedGap};
+use super::shared::{RETRY_PAUSE, Shared};
+use crate::check::Violation;
+use crate::sim::world::Front;
+use hayloft_common::schema::feed::Cursor;
+use hayloft_gateway::domain::{Batch, DomainError, Feed, Shard};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The name under which the first reader of each shard stores its cursor in the feed.
+pub(super) const SUBSCRIBER: &str = "reader";
+
+pub(super) struct Reader {
+    shared: Arc<Shared>,
+    shard: Shard,
+    name: String,
+    /// Whether it keeps its cursor in the feed, as a webhook does. Otherwise it keeps it itself, as `hayloft watch` does.
+    is_subscriber: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until it has opened the feed.
+    saved: Option<Cursor>,
+    /// The highest cursor that the feed has confirmed as stored.
+    stored: Option<Cursor>,
+    /// What it has received up to `saved`.
+    received: Received,
+    /// The date and the write of each event after `saved`.
+    unsaved: Vec<(u64, usize)>,
+}
+
+impl Reader {
+    pub(super) fn new(shared: Arc<Shared>, shard: Shard, number: usize) -> Arc<Self> {
+        let is_subscriber = number == 0 && shared.knobs.has_direct_subscriber();
+        let name = format!("r{number}.{}", shard.index);
+        Arc::new(Self { shared, shard, name, is_subscriber, state: Mutex::default() })
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        let state = self.state.lock();
+        if self.is_subscriber { state.stored.is_some() } else { state.saved.is_some() }
+    }
+
+    /// The writes of its shard that it is still owed.
+    pub(super) fn missing(&self) -> Vec<Violation> {
+        let state = self.state.lock();
+        let mut received = state.received.clone();
+        received.writes.extend(state.unsaved.iter().map(|(_, write)| write));
+        let covers = |key: &str| self.shared.bucket.shard_of(key) == self.shard.index;
+        self.shared.missing(&format!("the reader {}", self.name), &received, covers)
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        let shared = &self.shared;
+        let mut random = shared.site.world.rng(&format!("feed reader {}", self.name));
+        shared.time_to_subscribe(&mut random).await;
+        loop {
+            let (this, seed) = (self.clone(), random.random());
+            let lifetime = Duration::from_millis(random.random_range(200..30_000));
+            let crash = async {
+                shared.faults_begin().await;
+                tokio::time::sleep(lifetime).await;
+            };
+            let session = shared.on_gateway(shared.any_gateway(&mut random), |front| async move {
+                if let Err(error) = this.read(&front, &mut StdRng::seed_from_u64(seed)).await {
+                    this.shared.log(&this.name, format!("cannot resume: {error}"));
+                }
+            });
+            tokio::select! { biased;
+                () = session => {}
+                () = crash => shared.site.tally("feed: reader crashed"),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Reads until it is aborted.
+    async fn read(&self, front: &Front, random: &mut StdRng) -> Result<(), DomainError> {
+        let feed = &front.gateway.feed;
+        let mut cursor = self.resume(feed).await?;
+        self.shared.log(&self.name, format!("resumes at {cursor}"));
+        let (mut reader, is_slow) = (feed.reader(self.shard, cursor), random.random_bool(0.2));
+        loop {
+            let batch = match reader.next().await {
+                Ok(batch) => batch,
+                Err(error) => {
+                    self.shared.log(&self.name, format!("cannot read: {error}"));
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            };
+            self.receive(cursor, &batch);
+            cursor = batch.cursor;
+            // It saves nothing, the whole batch, or the part before its last event.
+            let saved = match (random.random_range(0..4), batch.events.last()) {
+                (0, _) => None,
+                (1, Some(last)) => Some(Cursor { date: last.date.saturating_sub(1), ..cursor }),
+                _ => Some(cursor),
+            };
+            if let Some(saved) = saved
+                && let Err(error) = self.save(feed, saved).await
+            {
+                self.shared.log(&self.name, format!("cannot store its cursor: {error}"));
+            }
+            if is_slow && self.shared.has_faults() {
+                tokio::time::sleep(Duration::from_millis(random.random_range(0..5_000))).await;
+            }
+        }
+    }
+
+    /// Opens the feed the first time. Returns the cursor at which to continue.
+    async fn resume(&self, feed: &Feed) -> Result<Cursor, DomainError> {
+        let (saved, stored) = {
+            let mut state = self.state.lock();
+            state.unsaved.clear();
+            (state.saved, state.stored)
+        };
+        let saved = if let Some(saved) = saved {
+            saved
+        } else {
+            let cursor = feed.open(self.shard).await?;
+            self.state.lock().received.since = self.shared.now();
+            cursor
+        };
+        let Some(stored) = stored else { return self.save(feed, saved).await.map(|()| saved) };
+        let found = feed.cursor(self.shard, SUBSCRIBER).await?;
+        Ok(found.filter(|found| (stored..=saved).contains(found)).unwrap_or_else(|| {
+            let what = format!("the stored cursor of {} is {found:?}, not {stored} to {saved}", self.name);
+            self.shared.site.world.fault(what);
+            saved
+        }))
+    }
+
+    async fn save(&self, feed: &Feed, cursor: Cursor) -> Result<(), DomainError> {
+        {
+            let state = &mut *self.state.lock();
+            state.saved = state.saved.max(Some(cursor));
+            let covered = state.unsaved.extract_if(.., |(date, _)| *date <= cursor.date);
+            state.received.writes.extend(covered.map(|(_, write)| write));
+        }
+        if self.is_subscriber {
+            feed.advance(self.shard, SUBSCRIBER, cursor).await?;
+            let mut state = self.state.lock();
+            state.stored = state.stored.max(Some(cursor));
+        }
+        Ok(())
+    }
+
+    fn receive(&self, before: Cursor, batch: &Batch) {
+        let (shared, mut state) = (&self.shared, self.state.lock());
+        if let Some(what) = check::disorder(before, &batch.events, batch.cursor) {
+            shared.site.world.fault(format!("{} got a wrong batch: {what}", self.name));
+        }
+        if let Some(gap) = &batch.gap {
+            shared.log(&self.name, format!("gap from {} to {}", gap.from, gap.to));
+            shared.site.tally("feed: gap");
+            if !shared.knobs.may_lose_events(self.is_subscriber) {
+                shared
+                    .site
+                    .world
+                    .fault(format!("N3: {} got a gap, though its events were to be kept", self.name));
+            }
+            state.received.gaps.push(ReportedGap { dates: gap.from..=gap.to, at: shared.now() });
+        }
+        for event in &batch.events {
+            let (key, request) = (&event.change.key, &event.cause.request_id);
+            let sequencer = event.stamp.micros;
+            shared
+                .log(&self.name, format!("[{key}] event of request {request}: {} #{sequencer}", event.date));
+            shared.site.tally("feed: event");
+            state.unsaved.extend(shared.note_received(event).map(|write| (event.date, write)));
+        }
+        shared.log(&self.name, format!("is at {}", batch.cursor));
+    }
+}

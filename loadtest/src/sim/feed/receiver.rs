@@ -1,0 +1,139 @@
+//! The webhook's receiver: an HTTP server on the simulated network, which fails and hangs while faults strike.
+
+use super::check::{self, Received, ReportedGap};
+use super::shared::{Shared, Task};
+use crate::sim::clients::BUCKET;
+use anyhow::Context as _;
+use bytes::Bytes;
+use hayloft_common::date::read_iso;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use serde_json::Value;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Longer than a gateway waits for a response.
+const HANG: Duration = Duration::from_mins(2);
+
+pub(super) struct Receiver {
+    shared: Arc<Shared>,
+    random: Mutex<StdRng>,
+    /// The share of the requests that fail while faults strike.
+    failure_rate: f64,
+    /// What it has answered with 200.
+    pub(super) received: Mutex<Received>,
+}
+
+enum Behaviour {
+    Accept { after: Duration },
+    Fail,
+    Disconnect { after: Duration },
+}
+
+impl Receiver {
+    pub(super) fn new(shared: Arc<Shared>) -> Arc<Self> {
+        let mut random = shared.site.world.rng("webhook receiver");
+        let failure_rate = [0.05, 0.3, 0.9][random.random_range(0..3)];
+        Arc::new(Self { shared, random: Mutex::new(random), failure_rate, received: Mutex::default() })
+    }
+
+    /// On the tester's host, which follows all others.
+    fn address(&self) -> String {
+        format!("host{}:80", self.shared.site.world.hosts().end)
+    }
+
+    pub(super) fn url(&self) -> String {
+        format!("http://{}/hook", self.address())
+    }
+
+    pub(super) async fn listen(self: Arc<Self>) -> anyhow::Result<Task> {
+        let shared = self.shared.clone();
+        let listener = shared.site.world.tester.net.listen(&self.address()).await?;
+        Ok(shared.spawn("webhook receiver", async move {
+            while let Ok(accepted) = listener.accept().await {
+                let this = self.clone();
+                self.shared.site.world.tester.spawn("webhook connection", async move {
+                    let service = service_fn(|request| this.clone().serve(request));
+                    // Broken connections are among the faults.
+                    let _ = http1::Builder::new()
+                        .auto_date_header(false)
+                        .serve_connection(TokioIo::new(accepted.stream), service)
+                        .await;
+                });
+            }
+        }))
+    }
+
+    fn behaviour(&self) -> Behaviour {
+        let mut random = self.random.lock();
+        if !self.shared.has_faults() || !random.random_bool(self.failure_rate) {
+            return Behaviour::Accept { after: Duration::from_millis(random.random_range(0..20)) };
+        }
+        match random.random_range(0..10) {
+            0..5 => Behaviour::Fail,
+            5..7 => Behaviour::Accept { after: Duration::from_millis(random.random_range(0..8_000)) },
+            7..9 => Behaviour::Disconnect { after: Duration::ZERO },
+            _ => Behaviour::Disconnect { after: HANG },
+        }
+    }
+
+    async fn serve(self: Arc<Self>, request: Request<Incoming>) -> io::Result<Response<Empty<Bytes>>> {
+        let body = request.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
+        let mut response = Response::new(Empty::new());
+        match self.behaviour() {
+            Behaviour::Accept { after } => {
+                tokio::time::sleep(after).await;
+                if let Err(error) = self.accept(&body) {
+                    let body = String::from_utf8_lossy(&body);
+                    self.shared
+                        .site
+                        .world
+                        .fault(format!("the webhook got a wrong message: {error:#}: {body}"));
+                }
+            }
+            Behaviour::Fail => *response.status_mut() = StatusCode::BAD_GATEWAY,
+            Behaviour::Disconnect { after } => {
+                tokio::time::sleep(after).await;
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
+        }
+        Ok(response)
+    }
+
+    fn accept(&self, body: &[u8]) -> anyhow::Result<()> {
+        let (shared, message) = (&self.shared, serde_json::from_slice::<Value>(body)?);
+        let record = &message["Records"][0];
+        if record["eventName"] == "hayloft:Gap" {
+            anyhow::ensure!(
+                shared.knobs.may_lose_events(true),
+                "N3: a gap, though its events were to be kept"
+            );
+            let millis = |name: &str| {
+                record["gap"][name].as_str().and_then(read_iso).context("a gap without its times")
+            };
+            let dates = millis("from")? * 1000..=millis("to")? * 1000 + 999;
+            self.received.lock().gaps.push(ReportedGap { dates, at: shared.now() });
+            shared.site.tally("webhook: gap");
+            return Ok(());
+        }
+        let request = record["responseElements"]["x-amz-request-id"].as_str().context("no request id")?;
+        let version = record["s3"]["object"]["versionId"].as_str();
+        let (position, write) = shared.site.journal.read(|writes| {
+            let position = check::write_of(writes, request, version).context("it is of no client's write")?;
+            anyhow::Ok((position, writes[position].clone()))
+        })?;
+        anyhow::ensure!(message["Key"] == format!("{BUCKET}/{}", write.key), "it is not about {write}");
+        shared.log("hook", format!("[{}] event of request {request}", write.key));
+        shared.site.tally("webhook: event");
+        self.received.lock().writes.insert(position);
+        Ok(())
+    }
+}

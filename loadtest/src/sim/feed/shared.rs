@@ -1,0 +1,150 @@
+//! What the consumers of a run share: the events that anyone has seen, the phase of the run, and how they move between gateways.
+
+use super::check::{self, Dates, Received};
+use crate::check::Violation;
+use crate::sim::clients::Site;
+use crate::sim::knobs::FeedKnobs;
+use crate::sim::world::Front;
+use hayloft_common::env::TaskHandle;
+use hayloft_common::schema::feed::Event;
+use hayloft_common::stamp::Stamp;
+use hayloft_gateway::domain::Bucket;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+
+/// Before a consumer tries again after an error, or connects to another gateway.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// An event's date, sequencer and write.
+type EventId = (u64, Stamp, Option<usize>);
+
+/// A task that is aborted when this is dropped.
+pub(super) struct Task(pub(super) TaskHandle);
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+pub(super) struct Shared {
+    pub(super) site: Site,
+    pub(super) knobs: FeedKnobs,
+    pub(super) bucket: Arc<Bucket>,
+    /// When the faults of the current round end. Zero before the first.
+    until: watch::Sender<Duration>,
+    /// What direct readers have received.
+    events: Mutex<BTreeMap<EventId, Event>>,
+    dates: Mutex<Dates>,
+}
+
+impl Shared {
+    pub(super) fn new(site: Site, knobs: FeedKnobs, bucket: Arc<Bucket>) -> Self {
+        let until = watch::Sender::new(Duration::ZERO);
+        Self { site, knobs, bucket, until, events: Mutex::default(), dates: Mutex::default() }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.site.world.log.now()
+    }
+
+    pub(super) fn log(&self, who: &str, what: impl std::fmt::Display) {
+        self.site.world.log.event(who, what);
+    }
+
+    pub(super) fn violated(&self, violation: Violation) {
+        self.log("t", format!("[{}] VIOLATION: {violation}", violation.key));
+        self.site.violations.lock().push(violation);
+    }
+
+    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> Task {
+        Task(self.site.world.tester.spawn(name, task))
+    }
+
+    pub(super) fn start_round(&self, until: Duration) {
+        self.until.send_replace(until);
+    }
+
+    /// Whether clients are working and faults strike.
+    pub(super) fn has_faults(&self) -> bool {
+        self.now() < *self.until.borrow()
+    }
+
+    /// Waits until a round is under way.
+    pub(super) async fn faults_begin(&self) {
+        // The sender lives as long as `self`, so this cannot fail.
+        drop(self.until.subscribe().wait_for(|until| self.now() < *until).await);
+    }
+
+    /// Waits until a consumer should subscribe.
+    pub(super) async fn time_to_subscribe(&self, random: &mut StdRng) {
+        if self.knobs.starts_late {
+            self.faults_begin().await;
+            let round = Duration::from_secs(self.site.world.knobs.seconds);
+            tokio::time::sleep(round.mul_f64(random.random_range(0.0..0.7))).await;
+        }
+    }
+
+    pub(super) fn any_gateway(&self, random: &mut StdRng) -> usize {
+        random.random_range(0..self.site.world.knobs.gateways.len())
+    }
+
+    /// Runs `work` as a task of a gateway, until it ends, the gateway crashes, or the returned future is dropped.
+    pub(super) async fn on_gateway<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        gateway: usize,
+        work: impl FnOnce(Front) -> F,
+    ) {
+        let Some(front) = self.site.world.front(gateway) else { return };
+        let ((running, ended), env) = (oneshot::channel::<()>(), front.env.clone());
+        let work = work(front);
+        let _task = Task(env.spawn("feed consumer", async move {
+            work.await;
+            drop(running);
+        }));
+        // Nothing is ever sent: the error says that the task is gone.
+        let _ = ended.await;
+    }
+
+    /// Notes the date of an event that anyone has seen. Returns the position of its write.
+    pub(super) fn note_date(&self, event: &Event) -> Option<usize> {
+        let write = self.site.journal.read(|writes| check::write_of_event(writes, event))?;
+        self.dates.lock().entry(write).or_default().insert(event.date);
+        Some(write)
+    }
+
+    /// As [`Shared::note_date`], for an event that a reader has received, and that must therefore be right.
+    pub(super) fn note_received(&self, event: &Event) -> Option<usize> {
+        let write = self.note_date(event);
+        self.events.lock().insert((event.date, event.stamp, write), event.clone());
+        write
+    }
+
+    pub(super) fn events(&self) -> Vec<Event> {
+        self.events.lock().values().cloned().collect()
+    }
+
+    /// See [`check::missing`].
+    pub(super) fn missing(
+        &self,
+        who: &str,
+        received: &Received,
+        covers: impl Fn(&str) -> bool,
+    ) -> Vec<Violation> {
+        let dates = self.dates.lock();
+        self.site.journal.read(|writes| {
+            let describe = |position: usize| {
+                let (write, dates) = (&writes[position], dates.get(&position).cloned().unwrap_or_default());
+                let what =
+                    format!("N1: {who} has neither an event nor a gap for {write}; its dates: {dates:?}");
+                check::violation(&write.key, what)
+            };
+            check::missing(writes, received, &dates, covers).into_iter().map(describe).collect()
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs the gateways' real delivery of a webhook and of replication, and checks what the two targets end up with.
+
+use super::check::{self, Current};
+use super::other_store::OtherStore;
+use super::receiver::Receiver;
+use super::shared::{RETRY_PAUSE, Shared, Task};
+use crate::check::Violation;
+use crate::history::Outcome;
+use crate::sim::knobs::{FeedKnobs, Trimming};
+use crate::sim::world::Front;
+use hayloft_common::id::BucketId;
+use hayloft_common::schema::setting::{
+    self, Destination, EventSet, Notification, RemoteStore, Replication, Setting, Target, Webhook,
+};
+use hayloft_gateway::delivery::{self, Subscriber, SubscriberKind};
+use hayloft_gateway::domain::DomainError;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const WEBHOOK: &str = "hook";
+const STORE: &str = "copy";
+
+pub(super) struct Targets {
+    shared: Arc<Shared>,
+    receiver: Arc<Receiver>,
+    pub(super) store: Arc<OtherStore>,
+    /// When the bucket's settings were acknowledged.
+    since: Mutex<Option<Duration>>,
+}
+
+/// The names of the targets' cursors.
+pub(super) fn subscribers(knobs: FeedKnobs) -> impl Iterator<Item = String> {
+    let all = [
+        (knobs.has_webhook, SubscriberKind::Notification, WEBHOOK),
+        (knobs.has_replication, SubscriberKind::Replication, STORE),
+    ];
+    let drawn = all.into_iter().filter(|(is_drawn, ..)| *is_drawn);
+    drawn.map(|(_, kind, target)| Subscriber { kind, target: target.into() }.name())
+}
+
+/// Defines a target, and makes the bucket use it.
+async fn configure<S: Setting>(
+    front: &Front,
+    bucket: BucketId,
+    (name, destination): (&str, Destination),
+    rules: S,
+) -> Result<(), DomainError> {
+    let control = &front.gateway.control;
+    let document = setting::encode(&rules).map_err(|error| DomainError::Internal(error.to_string()))?;
+    let target = Target { destination, buckets: [bucket].into(), all_buckets: false, alerts: false };
+    control.set_target(name, Some(target)).await?;
+    control.set_setting(bucket, S::NUMBER, Some(document)).await.map(drop)
+}
+
+impl Targets {
+    /// Starts the targets and the delivery on every gateway, if the seed has drawn any target.
+    pub(super) async fn start(shared: &Arc<Shared>) -> anyhow::Result<(Arc<Self>, Vec<Task>)> {
+        let (receiver, store) = (Receiver::new(shared.clone()), OtherStore::new(shared.clone()));
+        let (world, knobs) = (&shared.site.world, shared.knobs);
+        let targets = Arc::new(Self { shared: shared.clone(), receiver, store, since: Mutex::default() });
+        if !knobs.has_targets() {
+            return Ok((targets, Vec::new()));
+        }
+        // The manager closes a feed without subscribers after `keep_read`, which must not happen before the targets are configured.
+        let trimming = if knobs.trimming == Trimming::ReadEvents { Trimming::Never } else { knobs.trimming };
+        let (store, planted) = (targets.store.clone(), world.knobs.domain.planted);
+        world.on_gateway_start(move |front| {
+            front.gateway.overlay.set_connector(store.connector());
+            let retention = Some(trimming.retention());
+            let options = delivery::Options { planted, retention, ..delivery::Options::default() };
+            // The delivery ends with the gateway's tasks.
+            drop(delivery::start(&front.gateway, &front.env, options));
+        });
+        let listening = targets.receiver.clone().listen().await?;
+        let subscribing = shared.spawn("configure targets", targets.clone().subscribe());
+        Ok((targets, vec![listening, subscribing]))
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        !self.shared.knobs.has_targets() || self.since.lock().is_some()
+    }
+
+    async fn subscribe(self: Arc<Self>) {
+        let shared = &self.shared;
+        let mut random = shared.site.world.rng("targets");
+        shared.time_to_subscribe(&mut random).await;
+        loop {
+            let this = self.clone();
+            let gateway = shared.any_gateway(&mut random);
+            match shared.site.call(gateway, |front| Box::pin(this.configure_all(front))).await {
+                Ok(()) => break,
+                Err(failure) => shared.log("t", format!("cannot configure the targets: {failure}")),
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        shared.log("t", "the targets are configured");
+        self.receiver.received.lock().since = shared.now();
+        *self.since.lock() = Some(shared.now());
+    }
+
+    async fn configure_all(self: Arc<Self>, front: Front) -> Result<(), DomainError> {
+        let (bucket, knobs) = (self.shared.bucket.id(), self.shared.knobs);
+        if knobs.has_webhook {
+            let webhook = Destination::Webhook(Webhook { url: self.receiver.url(), ..Webhook::default() });
+            let mut rules = Notification::default();
+            rules.add(WEBHOOK, EventSet::WORDS.map(|(_, name)| name.to_owned()).into(), "", "");
+            configure(&front, bucket, (WEBHOOK, webhook), rules).await?;
+        }
+        if knobs.has_replication {
+            let store = Destination::Store(RemoteStore {
+                endpoint: "http://store.invalid".into(),
+                region: "simulated".into(),
+                access_key_id: "key".into(),
+                secret_access_key: "secret".into(),
+                ..RemoteStore::default()
+            });
+            configure(&front, bucket, (STORE, store), Replication::new(STORE, "replica", "", true)).await?;
+        }
+        Ok(())
+    }
+
+    /// What the targets still lack. `objects` are the bucket's current ones.
+    pub(super) fn missing(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
+        let (shared, mut found) = (&self.shared, Vec::new());
+        if shared.knobs.has_webhook {
+            let received = self.receiver.received.lock();
+            found.extend(shared.missing("the webhook", &received, |_| true));
+            found.extend(shared.site.journal.read(|writes| check::refused(writes, &received)));
+        }
+        if shared.knobs.has_replication {
+            found.extend(objects.iter().filter_map(|(key, ours)| self.difference(key, ours)));
+        }
+        found
+    }
+
+    /// The copy may differ only in the two cases that the design leaves to the weekly comparison.
+    fn difference(&self, key: &str, ours: &Current) -> Option<Violation> {
+        let theirs = self.store.current(key);
+        let may_lack_event = self.shared.site.journal.read(|writes| {
+            let unanswered = writes.iter().filter(|write| write.outcome == Outcome::Unknown);
+            unanswered.filter(|write| write.key == key).any(|write| write.may_cause(ours))
+        });
+        let is_wrong = theirs != *ours && !may_lack_event && !self.store.was_overtaken(key, ours);
+        is_wrong.then(|| check::violation(key, format!("the other store has {theirs:?} instead of {ours:?}")))
+    }
+}

@@ -1,0 +1,70 @@
+//! Trims the feed often and from any gateway, and checks that the nodes end up within the bound.
+
+use super::readers::SUBSCRIBER;
+use super::shared::Shared;
+use super::{stored, targets};
+use crate::sim::clients::Failure;
+use crate::sim::knobs::Trimming;
+use hayloft_common::schema::feed::FeedEntry;
+use hayloft_gateway::domain::{Retention, Shard, Trimmed};
+use rand::RngExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// For the nodes to delete events that were trimmed.
+const DROPPED_WITHIN: Duration = Duration::from_mins(2);
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let mut random = shared.site.world.rng("feed trimmer");
+    loop {
+        shared.faults_begin().await;
+        tokio::time::sleep(Duration::from_millis(random.random_range(100..2_000))).await;
+        let result = trim(&shared, shared.any_gateway(&mut random), shared.knobs.trimming.retention()).await;
+        shared.site.count("feed trim", &result);
+    }
+}
+
+/// Trims all shards at once.
+async fn trim(shared: &Shared, gateway: usize, retention: Retention) -> Result<(), Failure> {
+    let mut subscribers: Vec<String> = targets::subscribers(shared.knobs).collect();
+    subscribers.extend(shared.knobs.has_direct_subscriber().then(|| SUBSCRIBER.to_owned()));
+    let bucket = shared.bucket.clone();
+    let trim = shared.site.call(gateway, |front| {
+        Box::pin(async move {
+            let one = |shard| front.gateway.feed.trim(shard, &subscribers, retention);
+            futures::future::try_join_all(Shard::all(&bucket.row).map(one)).await
+        })
+    });
+    let closed = trim.await?.into_iter().filter(|state| *state == Trimmed::Closed).count();
+    shared.log("trim", format!("gateway {gateway} has trimmed; {closed} shards are closed"));
+    Ok(())
+}
+
+/// Trims once more, on a converged cluster. Every node must then delete what exceeds the bound.
+pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
+    let Trimming::Beyond(bound) = shared.knobs.trimming else { return Ok(()) };
+    // A gateway does not trim an unchanged feed twice with the same bound.
+    let bound = bound.saturating_sub(1);
+    let trimmed = trim(shared, 0, Trimming::Beyond(bound).retention()).await;
+    trimmed.map_err(|failure| anyhow::anyhow!("cannot trim the feed at rest: {failure}"))?;
+    let (world, deadline) = (&shared.site.world, shared.now() + DROPPED_WITHIN);
+    for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
+        while let Some(count) = largest_shard(shared, host)?.filter(|count| *count > bound) {
+            let name = world.name(host);
+            anyhow::ensure!(
+                shared.now() < deadline,
+                "{name} keeps {count} events of a shard that was trimmed to {bound}"
+            );
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+    }
+    shared.site.tally("feed: within its bound");
+    Ok(())
+}
+
+/// The most events that a node has of one shard.
+fn largest_shard(shared: &Shared, host: usize) -> anyhow::Result<Option<u64>> {
+    let mut rows = stored::rows(shared, host)?;
+    rows.retain(|row| matches!(row.entry, FeedEntry::Event { .. }));
+    Ok(rows.chunk_by(|a, b| a.shard == b.shard).map(|events| events.len() as u64).max())
+}

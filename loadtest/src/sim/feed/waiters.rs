@@ -1,0 +1,102 @@
+//! Clients that wait for an object to change, as a GET with `x-hayloft-wait` does.
+
+use super::check::{self, Write};
+use super::shared::{RETRY_PAUSE, Shared};
+use crate::check::Violation;
+use crate::sim::liveness;
+use crate::sim::world::Front;
+use hayloft_gateway::domain::DomainError;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The final writes of each round write this key, so its waiter has waited through all faults before.
+const PROBE: &str = "probe/small";
+/// How soon a waiter notices a write: on a converged cluster, and while faults leave a healthy quorum.
+const AT_REST: Duration = Duration::from_secs(5);
+const WITH_QUORUM: Duration = Duration::from_secs(30);
+
+pub(super) struct Waiter {
+    shared: Arc<Shared>,
+    gateway: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` until it has chosen one of the keys that clients write.
+    key: Option<String>,
+    /// When its reads of the object ended.
+    looks: Vec<Duration>,
+    /// Writes that began before this have been checked, or are older than the waiter.
+    checked: Duration,
+}
+
+impl Waiter {
+    pub(super) fn all(shared: &Arc<Shared>) -> Vec<Arc<Self>> {
+        let waiter = |(gateway, key): (usize, Option<&str>)| {
+            let state = Mutex::new(State { key: key.map(str::to_owned), ..State::default() });
+            Arc::new(Self { shared: shared.clone(), gateway, state })
+        };
+        [None, Some(PROBE)].into_iter().enumerate().map(waiter).collect()
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        let key = self.choose_key().await;
+        loop {
+            let (this, key) = (self.clone(), key.clone());
+            self.shared.on_gateway(self.gateway, |front| async move { this.wait(&front, &key).await }).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn choose_key(&self) -> String {
+        let mut random = self.shared.site.world.rng("object waiter");
+        loop {
+            if let Some(key) = self.state.lock().key.clone() {
+                return key;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let mut state = self.state.lock();
+            state.checked = self.shared.now();
+            state.key = self.shared.site.journal.read(|writes| {
+                writes.get(random.random_range(0..writes.len().max(1))).map(|write| write.key.clone())
+            });
+        }
+    }
+
+    async fn wait(&self, front: &Front, key: &str) {
+        let (objects, bucket) = (&front.gateway.objects, &self.shared.bucket);
+        let mut watch = objects.watch(bucket, key);
+        loop {
+            if let Ok(_) | Err(DomainError::NoSuchKey { .. }) = objects.head(bucket, key, None).await {
+                self.state.lock().looks.push(self.shared.now());
+                self.shared.log("w", format!("[{key}] a waiter has read it"));
+                watch.changed().await;
+                self.shared.site.tally("feed: waiter woke");
+            } else {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// The writes of this round that a waiter has noticed too late, or not at all. Its final writes began at `rest`.
+    pub(super) async fn check(waiters: &[Arc<Self>], rest: Duration) -> Vec<Violation> {
+        tokio::time::sleep(AT_REST).await;
+        waiters.iter().flat_map(|waiter| waiter.unnoticed(rest)).collect()
+    }
+
+    fn unnoticed(&self, rest: Duration) -> Vec<Violation> {
+        let (site, state) = (&self.shared.site, &mut *self.state.lock());
+        let checked = std::mem::replace(&mut state.checked, self.shared.now());
+        let has_quorum = liveness::is_due(&site.world, self.gateway);
+        let deadline = |write: &Write| match write.start {
+            start if start < checked => None,
+            start if start < rest && has_quorum => Some(write.end + WITH_QUORUM),
+            _ => Some(write.end.max(rest) + AT_REST),
+        };
+        let Some(key) = &state.key else { return Vec::new() };
+        site.journal.read(|writes| check::unnoticed(writes, key, &state.looks, deadline))
+    }
+}

@@ -1,0 +1,61 @@
+//! What a seed decides about the change feed: whether the bucket has one, and who consumes it.
+
+use super::{FeedKnobs, Knobs, Trimming, pick, rng};
+use crate::sim::faults::mix::Kind;
+use crate::sim::options::{Bug, Options};
+use rand::RngExt as _;
+use std::time::Duration;
+
+/// The share of the seeds that have a feed without being asked for one.
+const SHARE: f64 = 0.3;
+
+impl Knobs {
+    /// It has a random stream of its own, so that it changes no other knob of a seed.
+    pub(super) fn draw_feed(&mut self, options: &Options) {
+        use Trimming::{Beyond, Never, ReadEvents};
+        let random = &mut rng(options.seed, "feed");
+        let is_drawn = random.random_bool(SHARE);
+        if !options.feed().unwrap_or(is_drawn) {
+            return;
+        }
+        let drawn = FeedKnobs {
+            seal_delay: Duration::from_millis(pick(random, &[0, 0, 100, 1_000])),
+            starts_late: random.random_bool(0.3),
+            readers: random.random_range(1..=2),
+            trimming: pick(random, &[Never, Never, Never, ReadEvents, Beyond(1), Beyond(10)]),
+            has_webhook: random.random_bool(0.35),
+            has_replication: random.random_bool(0.35),
+        };
+        match options.bug {
+            Some(Bug::SealNotDurable) => self.mix.add(Kind::PowerCut, 100),
+            Some(Bug::CursorBeforeDelivery) => self.mix.add(Kind::CrashGateway, 100),
+            _ => {}
+        }
+        // The consumers and bounds that show a planted bug, and no others.
+        let eager = FeedKnobs { readers: 2, ..FeedKnobs::default() };
+        self.feed = Some(match options.bug {
+            Some(Bug::DropBeforeGone) => FeedKnobs { trimming: Beyond(1), ..eager },
+            Some(Bug::CursorBeforeDelivery) => FeedKnobs { has_webhook: true, ..FeedKnobs::default() },
+            Some(Bug::NoSecondRead) => FeedKnobs { has_replication: true, ..FeedKnobs::default() },
+            Some(bug) if bug.needs_feed() => eager,
+            _ => drawn,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_seeds_have_a_feed_and_it_changes_no_other_knob() {
+        let mut feeds = 0;
+        for seed in 0..200 {
+            let mut knobs = Knobs::draw(&Options { seed, ..Options::default() });
+            feeds += usize::from(knobs.feed.take().is_some());
+            let without = Knobs::draw(&Options { seed, feed: Some(false), ..Options::default() });
+            assert_eq!(format!("{knobs:?}"), format!("{without:?}"));
+        }
+        assert!((30..90).contains(&feeds), "{feeds}");
+    }
+}
