@@ -1,7 +1,10 @@
-//! Keeps one supervisor running for each subscription that the buckets' settings and the targets define.
+//! Starts and stops delivery, and keeps one supervisor running for each subscription that the buckets' settings and the targets define.
 
-use super::{Delivery, Options, Subscriber, SubscriberKind, Subscription, supervisor};
+use super::options::Options;
+use super::subscription::Subscription;
+use super::{supervisor, trim};
 use crate::control::known::Settings;
+use crate::control::subscribers::{Subscriber, SubscriberKind};
 use crate::domain::{Bucket, Control, DomainError, Gateway};
 use crate::feed::Shard;
 use crate::rows::all;
@@ -10,7 +13,48 @@ use hayloft_common::schema::{BucketRow, KeyRow};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+/// Longest wait for workers to save their cursors and release their leases.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The running delivery of one gateway. Dropping it stops nothing.
+#[derive(Clone)]
+pub struct Delivery {
+    env: Env,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+}
+
+/// Starts delivering and trimming. The tasks keep the gateway alive until [`Delivery::stop`].
+pub fn start(gateway: &Arc<Gateway>, env: &Env, options: Options) -> Delivery {
+    let delivery = Delivery { env: env.clone(), stop: CancellationToken::new(), tasks: TaskTracker::new() };
+    let options = Arc::new(options);
+    delivery.spawn("find subscribers", run(gateway.clone(), options.clone(), delivery.clone()));
+    let trim = trim::run(gateway.clone(), env.clone(), options);
+    let stop = delivery.stop.clone();
+    delivery.spawn("trim feeds", async move {
+        stop.run_until_cancelled(trim).await;
+    });
+    delivery
+}
+
+impl Delivery {
+    /// Saves the cursors and releases the leases, so that another gateway continues at once.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        self.tasks.close();
+        if tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::warn!("cannot save the position of event delivery; some events may be delivered again");
+        }
+    }
+
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.env.spawn(name, self.tasks.track_future(task));
+    }
+}
 
 /// Identifies a lease.
 type Key = (Shard, Subscriber);
@@ -22,7 +66,7 @@ struct Running {
     ended: CancellationToken,
 }
 
-pub(super) async fn run(gateway: Arc<Gateway>, options: Arc<Options>, delivery: Delivery) {
+async fn run(gateway: Arc<Gateway>, options: Arc<Options>, delivery: Delivery) {
     let mut running = BTreeMap::new();
     let manage = async {
         loop {
@@ -44,7 +88,7 @@ fn reconcile(delivery: &Delivery, running: &mut BTreeMap<Key, Running>, wanted: 
         let key = (subscription.lease_shard(), subscription.subscriber.clone());
         let next = match before.remove(&key) {
             Some(same) if is_same(&same.subscription, &subscription) => same,
-            replaced => start(delivery, subscription, replaced),
+            replaced => supervise(delivery, subscription, replaced),
         };
         running.insert(key, next);
     }
@@ -61,7 +105,7 @@ fn is_same(old: &Subscription, new: &Subscription) -> bool {
         && old.settings.row.documents.get(&number) == new.settings.row.documents.get(&number)
 }
 
-fn start(delivery: &Delivery, subscription: Subscription, replaced: Option<Running>) -> Running {
+fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<Running>) -> Running {
     let subscription = Arc::new(subscription);
     let (stop, ended) = (delivery.stop.child_token(), CancellationToken::new());
     let running = Running { subscription: subscription.clone(), stop: stop.clone(), ended: ended.clone() };

@@ -2,7 +2,8 @@
 
 use super::queue::{CONCURRENCY, Id, Position, Queue};
 use super::record::{self, Message, Source};
-use super::{Stop, Subscription, WebhookClient, WebhookError};
+use super::subscription::{Stop, Subscription};
+use super::webhook::{WebhookClient, WebhookError};
 use crate::control::known::Settings;
 use crate::domain::DomainError;
 use crate::feed::{Batch, Gap, Shard};
@@ -25,7 +26,7 @@ const SKIP_INTERVAL: Duration = Duration::from_secs(1);
 const UNREACHABLE_LIMIT: Duration = Duration::from_secs(15);
 
 enum Item<'a> {
-    Event(Event, EventName, &'a NotificationRule),
+    Event(Box<Event>, EventName, &'a NotificationRule),
     Gap(Gap, &'a NotificationRule),
 }
 
@@ -85,7 +86,7 @@ async fn read_batches(
         match reader.next().await {
             Ok(batch) => {
                 failures = 0;
-                if !batch.events.is_empty() {
+                if batch.gap.is_some() || !batch.events.is_empty() {
                     confirm_setting(subscription).await;
                 }
                 // This future is dropped together with the receiver.
@@ -103,7 +104,8 @@ async fn read_batches(
 
 /// Returns once a quorum shows no newer setting than the worker's. Until then the manager may replace the worker.
 ///
-/// Called after a batch is read. Old filters would otherwise drop events that were written after new ones were acknowledged.
+/// Called after a batch is read. Old filters would otherwise drop events that were written after new ones were acknowledged,
+/// and the deletion of the bucket would be announced as a gap.
 async fn confirm_setting(subscription: &Subscription) {
     let stamp =
         |settings: &Settings| settings.row.documents.get(&Notification::NUMBER).map(|json| json.stamp);
@@ -166,12 +168,12 @@ impl Worker<'_> {
                 .map(|due| due.saturating_sub(now));
             tokio::select! { biased;
                 Some(stored) = cursors.recv(), if self.queue.cursor().is_some() => {
-                    if stored > self.read {
-                        return Ok(());
-                    }
-                    let oldest = self.queue.cursor();
-                    self.queue.skip(stored);
-                    if self.queue.cursor() != oldest {
+                    // Only an operator or another lease holder raises it beyond this worker's own progress.
+                    if stored > self.delivered {
+                        if stored > self.read {
+                            return Ok(());
+                        }
+                        self.queue.skip(stored);
                         self.report();
                     }
                 }
@@ -202,7 +204,7 @@ impl Worker<'_> {
                 before: before(&event),
                 after: Cursor { date: event.date, ..end },
             };
-            self.queue.push(position, Item::Event(event, name, rule));
+            self.queue.push(position, Item::Event(Box::new(event), name, rule));
         }
         self.read = end;
         if self.subscription.options.planted.has(PlantedBug::CursorBeforeDelivery) {

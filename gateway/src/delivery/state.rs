@@ -2,7 +2,7 @@
 
 use super::manager::leases;
 use super::subscription::Status;
-use super::{Subscriber, SubscriberKind};
+use crate::control::subscribers::{Subscriber, SubscriberKind};
 use crate::domain::{Control, DomainError, Gateway};
 use crate::feed::Shard;
 use crate::rows::all;

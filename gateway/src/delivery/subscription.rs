@@ -1,7 +1,8 @@
 //! What a worker is given: its bucket, target and setting, and the means to report its progress.
 
-use super::{Options, Subscriber};
+use super::options::Options;
 use crate::control::known::Settings;
+use crate::control::subscribers::Subscriber;
 use crate::domain::{Bucket, DomainError, Gateway};
 use crate::feed::Shard;
 use hayloft_common::env::Env;
@@ -122,7 +123,7 @@ impl Subscription {
         let (bucket, target) = (&self.bucket.name, &self.subscriber.target);
         match (&status.error, &error) {
             (None, Some(error)) => {
-                tracing::warn!(bucket, to = target, error, "delivery is failing; will retry")
+                tracing::warn!(bucket, to = target, error, "delivery is failing; will retry");
             }
             (Some(_), None) => tracing::info!(bucket, to = target, "delivery is no longer failing"),
             _ => {}

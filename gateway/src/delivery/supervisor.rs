@@ -1,7 +1,8 @@
 //! Runs a subscription's worker while this gateway holds its lease, and stores the worker's cursors and status.
 
-use super::subscription::Status;
-use super::{Stop, SubscriberKind, Subscription, notify, replicate};
+use super::subscription::{Status, Stop, Subscription};
+use super::{notify, replicate};
+use crate::control::subscribers::SubscriberKind;
 use crate::domain::DomainError;
 use crate::feed::{LEASE_RENEWAL, LEASE_TTL};
 use hayloft_common::env::BackOff;
@@ -79,7 +80,7 @@ async fn renew(subscription: &Subscription) {
         match timeout(LEASE_TTL.saturating_sub(age), publish(subscription, &status)).await {
             Ok(Ok(true)) => (renewed, published) = (now, status),
             Ok(Err(error)) if age < LEASE_TTL => {
-                tracing::debug!(%error, "cannot renew a delivery lease; will retry")
+                tracing::debug!(%error, "cannot renew a delivery lease; will retry");
             }
             _ => return,
         }

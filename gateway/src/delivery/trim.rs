@@ -3,7 +3,8 @@
 //! The record `FEED`, by which a bucket is found, is never removed. Its removal could overwrite a concurrent `open_feed` and leave
 //! a feed that nobody trims, whereas a closed feed costs one read in each round.
 
-use super::{Options, Subscriber};
+use super::options::Options;
+use crate::control::subscribers::Subscriber;
 use crate::domain::{Control, DomainError, Gateway};
 use crate::feed::{LEASE_RENEWAL, Shard};
 use hayloft_common::env::Env;

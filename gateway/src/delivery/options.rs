@@ -1,0 +1,29 @@
+//! The options of delivery. Only the simulator changes more than the region.
+
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::schema::setting::Retention;
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The `awsRegion` of event records.
+    pub region: String,
+    /// How often settings are read, to find the changes made through other gateways.
+    pub poll_interval: Duration,
+    pub trim_interval: Duration,
+    /// Replaces the retention of every bucket. For tests.
+    pub retention: Option<Retention>,
+    pub planted: PlantedBugs,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            region: "us-east-1".into(),
+            poll_interval: Duration::from_secs(5),
+            trim_interval: Duration::from_mins(10),
+            retention: None,
+            planted: PlantedBugs::default(),
+        }
+    }
+}
