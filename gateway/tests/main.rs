@@ -7,6 +7,7 @@ mod domain_conditional;
 mod domain_control;
 mod domain_convert;
 mod domain_encryption;
+mod domain_feed;
 mod domain_lifecycle;
 mod domain_list;
 mod domain_monotonic;

@@ -143,12 +143,7 @@ pub async fn start_wrapped(
     let cluster_id = trust.cluster();
     trust.plant_bugs(parts.planted);
     meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
-    if parts.planted.has(PlantedBug::PromisesNotDurable) {
-        tables::promise::clear(&*engine)?;
-    }
-    if parts.planted.has(PlantedBug::SealNotDurable) {
-        tables::feed::forget_seals(&*engine)?;
-    }
+    plant_amnesia(&*engine, parts.planted)?;
 
     let identity = blocks::Identity { cluster: cluster_id, node: id };
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
@@ -246,6 +241,17 @@ pub async fn start_wrapped(
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
+}
+
+/// The planted bugs by which a node loses state when it restarts.
+fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
+    if planted.has(PlantedBug::PromisesNotDurable) {
+        tables::promise::clear(engine)?;
+    }
+    if planted.has(PlantedBug::SealNotDurable) {
+        tables::feed::forget_seals(engine)?;
+    }
+    Ok(())
 }
 
 /// Peers that dial a wildcard address reach their own machine. Only clusters with a secret rely on that.

@@ -12,7 +12,7 @@ const STATUS_TTL: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this node already holds {MAX_LEASES} leases of change feeds")]
-pub struct TooManyLeases;
+pub(crate) struct TooManyLeases;
 
 #[derive(Default)]
 struct Lease {
@@ -22,10 +22,10 @@ struct Lease {
 }
 
 #[derive(Default)]
-pub struct Leases(Mutex<BTreeMap<(Shard, String), Lease>>);
+pub(crate) struct Leases(Mutex<BTreeMap<(Shard, String), Lease>>);
 
 impl Leases {
-    pub fn apply(&self, request: UseLease, now: Duration) -> Result<LeaseState, TooManyLeases> {
+    pub(crate) fn apply(&self, request: UseLease, now: Duration) -> Result<LeaseState, TooManyLeases> {
         let UseLease { shard, name, holder, action } = request;
         let (key, mut leases) = ((shard, name), self.0.lock());
         let age = |lease: &Lease| now.saturating_sub(lease.renewed_at);

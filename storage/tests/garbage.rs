@@ -156,7 +156,8 @@ fn a_kept_version_is_not_given_up_under_who_changes_it() {
         until("the node has let go of it, or not", || keys(one, Space::Queue).is_empty()).await;
 
         let stamp = change.stamp();
-        let found = change.write(vec![row_bytes(&head(stamp)), row_bytes(&live(stamp))]).await.unwrap();
+        let found =
+            change.write(vec![row_bytes(&head(stamp)), row_bytes(&live(stamp))], Vec::new()).await.unwrap();
         let has_blocks = cluster.up().all(|node| rows(node, TableId::BlockRef) == (1, 1));
         assert!(found == StepOutcome::Row || has_blocks, "{found:?}");
     });

@@ -3,12 +3,13 @@
 //! Each attempt carries tentative events, if this gateway believes that the feed is open. The write then ends with [`Outbox::commit`],
 //! [`Outbox::abort`] or [`Outbox::fail`]. They send nothing if the only attempt took effect and its events arrived in time.
 
-use super::{Cause, Change, Feed, Shard, feed_row};
+use super::client::{Feed, feed_row};
 use crate::error::DomainError;
 use crate::store::feed::Receipt;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::feed::{EventBody, EventState, FeedEntry};
+use hayloft_common::schema::feed::{Cause, Change, EventBody, EventState, FeedEntry};
 use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::feed::Shard;
 use hayloft_proto::message::table::RowBytes;
 use std::sync::Arc;
 use std::time::Duration;

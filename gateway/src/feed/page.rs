@@ -1,20 +1,13 @@
 //! Merges the pages of a write quorum, and decides which of their events may be delivered. Pure.
 
-use super::{Event, decode};
+use super::client::decode;
 use crate::error::DomainError;
 use crate::store::feed::Pages;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::feed::{EventBody, EventState, FeedEntry, Marks};
+use hayloft_common::schema::feed::{Event, EventBody, EventState, FeedEntry};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::feed::ReadEvents;
 use std::collections::BTreeMap;
-
-/// The merged marks of all replies, and the newest date in any.
-pub(super) fn highest(pages: &Pages) -> (Marks, u64) {
-    pages.pages.iter().fold((Marks::default(), 0), |(marks, newest), (_, page)| {
-        (marks.merged(page.marks), newest.max(page.newest))
-    })
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Merged {
@@ -83,11 +76,12 @@ pub(super) fn merge(read: &ReadEvents, pages: &Pages) -> Result<Merged, DomainEr
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Cause, Change, ChangeKind, Shard, feed_row};
+    use super::super::client::feed_row;
     use super::*;
     use hayloft_common::id::BucketId;
     use hayloft_common::layout::Tracker;
-    use hayloft_proto::message::feed::{EventPage, StoredEvent};
+    use hayloft_common::schema::feed::{Cause, Change, ChangeKind, Marks};
+    use hayloft_proto::message::feed::{EventPage, Shard, StoredEvent};
 
     const SHARD: Shard = Shard { bucket: BucketId([1; 16]), index: 0 };
 

@@ -2,16 +2,16 @@
 //!
 //! A reader never looks at a wall clock. It notes when it first saw each date, and seals that date a little later.
 
+use super::client::{Feed, highest};
 use super::page::{self, Merged};
-use super::{Cursor, Event, Feed, Shard};
 use crate::error::DomainError;
 use crate::store::feed::{Wake, Watch};
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::{Cursor, Event, Marks};
 use hayloft_common::schema::{ObjectRow, TableId, place_of};
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::REPAIR_MAX_AGE;
-use hayloft_proto::message::feed::{ReadEvents, Watched};
+use hayloft_proto::message::feed::{ReadEvents, Shard, Watched};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,8 +81,15 @@ pub struct Reader {
     watch: Box<dyn Watch>,
 }
 
+impl Feed {
+    /// Reads the events after a cursor.
+    pub fn reader(self: &Arc<Self>, shard: Shard, after: Cursor) -> Reader {
+        Reader::new(self.clone(), shard, after)
+    }
+}
+
 impl Reader {
-    pub(super) fn new(feed: Arc<Feed>, shard: Shard, cursor: Cursor) -> Self {
+    fn new(feed: Arc<Feed>, shard: Shard, cursor: Cursor) -> Self {
         let (watch, sightings) = (feed.store.feeds().watch(shard, Watched::Events), Sightings::default());
         Self {
             feed,
@@ -136,7 +143,7 @@ impl Reader {
         let began = self.feed.env.now();
         let request = self.request(began);
         let pages = self.feed.store.feeds().read_events(request.clone()).await?;
-        let (marks, newest) = page::highest(&pages);
+        let (marks, newest) = highest(&pages);
         self.marks = self.marks.merged(marks);
         self.sightings.note(self.feed.env.now(), newest);
         if let Some(batch) = self.gap().await? {

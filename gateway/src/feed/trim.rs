@@ -1,10 +1,11 @@
 //! Measures a feed's backlog, deletes its old events, and closes it (`common/docs/change-feed.md`, "Trimming").
 
-use super::{Cursor, Feed, Retention, Shard};
+use super::client::{Feed, TrimInputs};
 use crate::error::DomainError;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::feed::Marks;
-use hayloft_proto::message::feed::{CountEvents, EventCount};
+use hayloft_common::schema::feed::{Cursor, Marks};
+use hayloft_common::schema::setting::Retention;
+use hayloft_proto::message::feed::{CountEvents, EventCount, Shard};
 use std::time::Duration;
 
 /// The events after a cursor.
@@ -20,15 +21,6 @@ pub struct Backlog {
 pub enum Trimmed {
     Open,
     Closed,
-}
-
-/// What trimming depends on. While it stays the same, no events are scanned, so idle disks sleep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Inputs {
-    newest: u64,
-    /// The date up to which all subscribers have read.
-    read: u64,
-    retention: Retention,
 }
 
 impl Feed {
@@ -55,7 +47,7 @@ impl Feed {
         for subscriber in subscribers {
             read = read.min(self.cursor(shard, subscriber).await?.map_or(0, |cursor| cursor.date));
         }
-        let inputs = Inputs { newest, read, retention };
+        let inputs = TrimInputs { newest, read, retention };
         if self.trimmed.lock().get(&shard) == Some(&inputs) {
             return Ok(Trimmed::Open);
         }

@@ -7,6 +7,7 @@ use super::Objects;
 use crate::blocks::read::data_of;
 use crate::blocks::references::Referred;
 use crate::error::DomainError;
+use crate::feed::Shard;
 use crate::rows::all;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::moment::Moment;
@@ -16,10 +17,10 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _, Slot,
-    TableId, UploadRow, index_partition_key, place_of,
+    UploadRow, index_partition_key, place_of,
 };
 use hayloft_common::sealing::place_of_row;
-use hayloft_proto::message::table::{ReadRow, RowBytes};
+use hayloft_proto::message::table::RowBytes;
 use std::collections::BTreeMap;
 
 /// The result of [`Objects::encrypt_blocks`].
@@ -123,8 +124,7 @@ impl Objects {
         let referred = self.encrypt_version(source, blocks_id, &owner).await?;
         let mut plan =
             SwapBlocks { objects: self, row: &row, source, owner, blocks_id, referred, is_spent: false };
-        let read = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
-        let mut write = self.rows.begin_write(read, key).await?;
+        let mut write = self.rows.begin_write(Shard { bucket, index: shard }, key).await?;
         Ok(match write.run(&mut plan).await? {
             Outcome::Committed(_) => Conversion::Encrypted,
             Outcome::Aborted(()) => Conversion::NotNeeded,

@@ -1,6 +1,7 @@
 //! [`Store`] over the real storage nodes. Each method is one call of `proto::fanout`, which implements quorums, retries and
 //! hedging.
 
+use super::error::failed;
 use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::{self, Beside};
@@ -134,30 +135,6 @@ impl Asked {
         layout.epoch() == self.before.epoch()
             && replies >= write_quorum(ConsistencyMode::Consistent, set.len())
     }
-}
-
-pub(super) fn failed<R>(error: FanoutError<R>) -> StoreError {
-    let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
-    if let FanoutError::NoQuorum { errors, .. } = &error {
-        let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
-        if !errors.is_empty() && errors.iter().all(|error| error.1.is_bad_copy() || is_rejected(error)) {
-            return StoreError::Damaged(error.to_string());
-        }
-        if errors.iter().any(code(RemoteCode::Conflict)) {
-            return StoreError::Conflict(error.to_string());
-        }
-        let locked = errors.iter().find_map(|(_, error)| match error {
-            RpcError::Remote { code: RemoteCode::Locked, message } => Some(message.clone()),
-            _ => None,
-        });
-        if let Some(why) = locked {
-            return StoreError::Locked(why);
-        }
-        if errors.iter().any(code(RemoteCode::NoSpace)) {
-            return StoreError::NoSpace(error.to_string());
-        }
-    }
-    StoreError::Unavailable(error.to_string())
 }
 
 fn newest(reply: &WriteRowsReply) -> Option<Stamp> {

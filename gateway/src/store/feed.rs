@@ -1,7 +1,6 @@
 //! The change feeds, as the layers above see the storage nodes: each method is one quorum operation or one wait.
 
-use super::StoreError;
-use super::cluster::failed;
+use super::error::{StoreError, failed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;

@@ -9,12 +9,14 @@
 
 use crate::error::DomainError;
 pub mod cluster;
+mod error;
 pub mod feed;
 pub mod items;
 mod local;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+pub use error::StoreError;
 use feed::{FeedStore, Receipt};
 use hayloft_common::capability::{Capability, UpgradeRequired};
 use hayloft_common::cas::{CasRow, IdempotencyToken, Wanted};
@@ -31,43 +33,6 @@ use hayloft_proto::message::table::{
 };
 use items::K2vStore;
 use std::ops::Range;
-
-/// Why a quorum operation failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// Too few nodes answered. A write may have reached some of them.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The storage nodes are out of disk space.
-    #[error("{0}")]
-    NoSpace(String),
-    /// Every copy asked for is missing or damaged.
-    #[error("{0}")]
-    Damaged(String),
-    /// A node holds a deleted reference of the version written: the version was given up as abandoned and its id must
-    /// not be used any more, whatever other nodes accepted.
-    #[error("{0}")]
-    Conflict(String),
-    /// Nodes refuse to end a version that is locked.
-    #[error("{0}")]
-    Locked(String),
-    /// Other writers of the row kept coming first.
-    #[error("write conflict: too many concurrent writes to the same row")]
-    Contended,
-}
-
-impl From<StoreError> for DomainError {
-    fn from(error: StoreError) -> Self {
-        match error {
-            // After a conflict a try with a version id of its own may succeed.
-            StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
-            StoreError::NoSpace(detail) => Self::NoSpace { detail },
-            StoreError::Damaged(detail) => Self::Damaged { detail },
-            StoreError::Locked(why) => Self::Locked { key: String::new(), why },
-            StoreError::Contended => Self::Contention,
-        }
-    }
-}
 
 /// What became of a write that enough nodes answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

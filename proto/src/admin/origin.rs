@@ -186,7 +186,7 @@ pub struct ExportObjects {
     /// Switch the bucket's change feed on, and return `feedPosition` with the first page.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follow: bool,
-    /// Instead of listing, wait up to ten seconds for changes after this `feedPosition`, and export those.
+    /// Instead of listing, wait up to 30 seconds for changes after this `feedPosition`, and export those.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes_after: Option<String>,
 }

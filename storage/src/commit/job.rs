@@ -21,8 +21,7 @@ pub struct Job {
     pub(super) mode: WriteMode,
     pub(super) rows: Vec<RowBytes>,
     pub(super) events: Vec<RowBytes>,
-    /// The partition key of the objects or events that a client's write changes, and who sent it.
-    pub(super) feed: Option<(Vec<u8>, Sender)>,
+    pub(super) feed: Option<FeedOfWrite>,
     pub(super) entries: Batch,
     pub(super) step: Option<Step>,
     /// Refuse the whole job if this node holds a tombstone for one of its live block references.
@@ -34,11 +33,12 @@ pub struct Job {
     pub(super) asked_ms: Option<u64>,
 }
 
-/// Whether the gateway that sent a write can record its events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sender {
-    KnowsFeeds,
-    TooOld,
+/// The change feed that a client's write concerns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedOfWrite {
+    pub partition_key: Vec<u8>,
+    /// The sender is of a release that records no events.
+    pub is_sender_old: bool,
 }
 
 /// An action that depends on the stored state at the time when the job runs.
@@ -135,7 +135,7 @@ impl Job {
 
     /// Makes the job report the marks of a change feed in [`Outcome::feed`]. It fails if that feed is open and the sender is too old.
     #[must_use]
-    pub fn with_feed(self, feed: Option<(Vec<u8>, Sender)>) -> Self {
+    pub fn with_feed(self, feed: Option<FeedOfWrite>) -> Self {
         Self { feed, ..self }
     }
 

@@ -26,7 +26,7 @@ mod stats;
 mod watchers;
 mod writer;
 
-pub use job::{CommitError, Job, Outcome, Sender};
+pub use job::{CommitError, FeedOfWrite, Job, Outcome};
 pub use queue::{CommitQueue, Config};
 pub use stats::StatsNow;
 pub use watchers::{Watcher, Watchers};

@@ -8,21 +8,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The watched keys of each keyspace ([`crate::tables::Tables::watched_key`]).
+/// See [`crate::tables::Tables::watched_key`].
+type WatchedKey = (Space, Vec<u8>);
+
 #[derive(Default)]
-pub struct Watchers(Mutex<BTreeMap<(Space, Vec<u8>), watch::Sender<()>>>);
+pub struct Watchers(Mutex<BTreeMap<WatchedKey, watch::Sender<()>>>);
 
 /// A registration, which ends when it is dropped.
 pub struct Watcher {
     watchers: Arc<Watchers>,
-    key: (Space, Vec<u8>),
+    key: WatchedKey,
     changes: watch::Receiver<()>,
 }
 
 impl Watchers {
     /// Registers for the batches that are built from now on. A batch that is being written may be missed, so the caller waits for a
     /// barrier before it reads the present state.
-    pub fn watch(self: &Arc<Self>, key: (Space, Vec<u8>)) -> Watcher {
+    pub fn watch(self: &Arc<Self>, key: WatchedKey) -> Watcher {
         let changes = self.0.lock().entry(key.clone()).or_default().subscribe();
         Watcher { watchers: self.clone(), key, changes }
     }

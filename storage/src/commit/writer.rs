@@ -1,6 +1,6 @@
 //! Applies a group of jobs in order, writes them as one batch, and answers all.
 
-use super::job::{CommitError, Job, Outcome, Sender, Step};
+use super::job::{CommitError, Job, Outcome, Step};
 use super::stats::Stats;
 use super::watchers::Watchers;
 use crate::k2v::K2v;
@@ -116,13 +116,12 @@ impl Writer {
 
     /// An old gateway is refused, because it would acknowledge a write that has no event. It could not decode marks either.
     fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Marks, TablesError> {
-        let Some((partition_key, sender)) = &job.feed else { return Ok(Marks::default()) };
-        let marks = self.tables.feed_marks(overlay, partition_key)?;
-        match sender {
-            Sender::KnowsFeeds => Ok(marks),
-            Sender::TooOld if marks.is_open() => Err(TablesError::EventsMissing),
-            Sender::TooOld => Ok(Marks::default()),
+        let Some(feed) = &job.feed else { return Ok(Marks::default()) };
+        let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
+        if feed.is_sender_old && marks.is_open() {
+            return Err(TablesError::EventsMissing);
         }
+        Ok(if feed.is_sender_old { Marks::default() } else { marks })
     }
 
     /// Returns the referenced blocks that have no index entry, and queues them to be fetched.

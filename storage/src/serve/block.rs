@@ -8,7 +8,7 @@
 
 use super::{Answer, Request, Service, reply};
 use crate::blocks::{BlockError, Location, Purpose};
-use crate::commit::{Job, Sender};
+use crate::commit::{FeedOfWrite, Job};
 use crate::meta::{Batch, Space};
 use crate::node::index_entry;
 use crate::workers::repair::read_ahead;
@@ -91,7 +91,7 @@ impl Service {
         &self,
         epoch: u64,
         PutBlock { block, reference, reader }: PutBlock,
-        object: Option<(WriteRows, Option<(Vec<u8>, Sender)>)>,
+        object: Option<(WriteRows, Option<FeedOfWrite>)>,
         envelope: Bytes,
     ) -> Result<WriteRowsReply, RpcError> {
         let mut guard = self.node.blocks.checkpoints.begin();

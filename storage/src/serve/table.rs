@@ -2,7 +2,7 @@
 
 use super::repair_row::is_damaged;
 use super::{Answer, Request, Service, reply};
-use crate::commit::{Job, Sender};
+use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
 use crate::tables::{Tables, with_row};
 use hayloft_common::codec;
@@ -47,7 +47,7 @@ impl Service {
         peer: NodeId,
         rows: &[RowBytes],
         events: &[RowBytes],
-    ) -> Result<Option<(Vec<u8>, Sender)>, RpcError> {
+    ) -> Result<Option<FeedOfWrite>, RpcError> {
         if events.iter().any(|event| event.table != TableId::Feed) {
             return Err(RpcError::bad_request("an event must be a row of the change feed"));
         }
@@ -58,8 +58,8 @@ impl Service {
                 shard = Some(partition_key);
             }
         }
-        let is_old = || self.node.control.cluster.releases().is_old_gateway(peer);
-        Ok(shard.map(|shard| (shard, if is_old() { Sender::TooOld } else { Sender::KnowsFeeds })))
+        let is_sender_old = self.node.control.cluster.releases().is_old_gateway(peer);
+        Ok(shard.map(|partition_key| FeedOfWrite { partition_key, is_sender_old }))
     }
 
     /// Checks that a row belongs to a partition that this node serves, and is sealed under the newest key generation. Returns its

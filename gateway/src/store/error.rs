@@ -1,0 +1,67 @@
+//! The errors of quorum operations.
+
+use crate::error::DomainError;
+use hayloft_common::id::NodeId;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::fanout::FanoutError;
+
+/// Why a quorum operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// Too few nodes answered. A write may have reached some of them.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The storage nodes are out of disk space.
+    #[error("{0}")]
+    NoSpace(String),
+    /// Every copy asked for is missing or damaged.
+    #[error("{0}")]
+    Damaged(String),
+    /// A node holds a deleted reference of the version written: the version was given up as abandoned and its id must
+    /// not be used any more, whatever other nodes accepted.
+    #[error("{0}")]
+    Conflict(String),
+    /// Nodes refuse to end a version that is locked.
+    #[error("{0}")]
+    Locked(String),
+    /// Other writers of the row kept coming first.
+    #[error("write conflict: too many concurrent writes to the same row")]
+    Contended,
+}
+
+impl From<StoreError> for DomainError {
+    fn from(error: StoreError) -> Self {
+        match error {
+            // After a conflict a try with a version id of its own may succeed.
+            StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
+            StoreError::NoSpace(detail) => Self::NoSpace { detail },
+            StoreError::Damaged(detail) => Self::Damaged { detail },
+            StoreError::Locked(why) => Self::Locked { key: String::new(), why },
+            StoreError::Contended => Self::Contention,
+        }
+    }
+}
+
+pub(super) fn failed<R>(error: FanoutError<R>) -> StoreError {
+    let code = |code: RemoteCode| move |e: &(NodeId, RpcError)| matches!(&e.1, RpcError::Remote { code: c, .. } if *c == code);
+    if let FanoutError::NoQuorum { errors, .. } = &error {
+        let is_rejected = |(_, error): &(NodeId, RpcError)| matches!(error, RpcError::RejectedRow { .. });
+        if !errors.is_empty() && errors.iter().all(|error| error.1.is_bad_copy() || is_rejected(error)) {
+            return StoreError::Damaged(error.to_string());
+        }
+        if errors.iter().any(code(RemoteCode::Conflict)) {
+            return StoreError::Conflict(error.to_string());
+        }
+        let locked = errors.iter().find_map(|(_, error)| match error {
+            RpcError::Remote { code: RemoteCode::Locked, message } => Some(message.clone()),
+            _ => None,
+        });
+        if let Some(why) = locked {
+            return StoreError::Locked(why);
+        }
+        if errors.iter().any(code(RemoteCode::NoSpace)) {
+            return StoreError::NoSpace(error.to_string());
+        }
+    }
+    StoreError::Unavailable(error.to_string())
+}
