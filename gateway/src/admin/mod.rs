@@ -319,10 +319,6 @@ impl Admin {
         Ok(response)
     }
 
-    #[expect(
-        clippy::too_many_lines,
-        reason = "one arm per endpoint, so that the compiler finds a missing one"
-    )]
     async fn run(&self, endpoint: Endpoint, call: &Call) -> Result<Response<ResponseBody>, AdminError> {
         match endpoint {
             Endpoint::GetClusterStatus => json(&self.cluster_status().await?),

@@ -68,7 +68,7 @@ pub(super) struct Message {
 }
 
 impl Message {
-    pub fn new(alert: &Alert, health: &ClusterHealth, hostname: &str) -> Self {
+    pub(super) fn new(alert: &Alert, health: &ClusterHealth, hostname: &str) -> Self {
         let (severity, title) = if alert.began.is_empty() && alert.ongoing.is_empty() {
             (Severity::Resolved, "Hayloft: resolved")
         } else if health.status == HealthStatus::Unavailable {
@@ -100,7 +100,7 @@ impl Message {
     }
 
     /// ntfy's headers. Other receivers get none, because `Priority` has another meaning in HTTP.
-    pub fn headers(&self, format: WebhookFormat) -> HeaderMap {
+    pub(super) fn headers(&self, format: WebhookFormat) -> HeaderMap {
         let (priority, tags) = match self.severity {
             Severity::Resolved => ("default", "white_check_mark"),
             Severity::Problem => ("high", "warning"),

@@ -114,7 +114,7 @@ impl Alerts {
                     *self.duty.lock() = if is_holder { Duty::Cluster } else { Duty::Own };
                 }
                 None if self.env.now().saturating_sub(answered_at) >= LEASE_TTL => {
-                    *self.duty.lock() = Duty::Cluster
+                    *self.duty.lock() = Duty::Cluster;
                 }
                 None => {}
             }

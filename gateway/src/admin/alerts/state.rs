@@ -100,7 +100,7 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    pub fn new(gateway: String, now: Duration) -> Self {
+    pub(super) fn new(gateway: String, now: Duration) -> Self {
         Self {
             gateway,
             started: now,
@@ -112,23 +112,24 @@ impl Tracker {
         }
     }
 
-    pub fn observe(&mut self, now: Duration, mut observation: Observation) {
+    pub(super) fn observe(&mut self, now: Duration, mut observation: Observation) {
         let step = now.saturating_sub(self.observed_at).min(MAX_STEP);
         let mut levels = BTreeMap::new();
         observation.troubles.retain(|trouble| {
             let level = self.levels.get(&trouble.key()).map_or(Duration::ZERO, |level| *level + step);
             levels.len() < MAX_TROUBLES && levels.insert(trouble.key(), level.min(CONFIRMATION)).is_none()
         });
+        let fall = if observation.is_partial { Duration::ZERO } else { step };
         for (key, level) in std::mem::take(&mut self.levels) {
-            if level > step {
-                levels.entry(key).or_insert(level.saturating_sub(step));
+            if level > fall {
+                levels.entry(key).or_insert(level.saturating_sub(fall));
             }
         }
         (self.levels, self.present, self.observed_at) = (levels, observation, now);
     }
 
     /// The message that `target` should get now.
-    pub fn due(&self, target: &str, duty: Duty) -> Option<Alert> {
+    pub(super) fn due(&self, target: &str, duty: Duty) -> Option<Alert> {
         let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
         let has = |troubles: &[Trouble], one: &Trouble| troubles.iter().any(|other| other.key() == one.key());
         let level = |trouble: &Trouble| self.levels.get(&trouble.key()).copied().unwrap_or_default();
@@ -156,7 +157,7 @@ impl Tracker {
         (is_due && !is_false_all_clear).then_some(Alert { began, ended, ongoing })
     }
 
-    pub fn delivered(&mut self, target: &str, alert: &Alert) {
+    pub(super) fn delivered(&mut self, target: &str, alert: &Alert) {
         let began = alert.began.iter().map(|trouble| (trouble.key(), Some(trouble.clone())));
         for (key, trouble) in began.chain(alert.ended.iter().map(|trouble| (trouble.key(), None))) {
             self.record.set(target, &key, trouble.as_ref());
@@ -164,12 +165,12 @@ impl Tracker {
         }
     }
 
-    pub fn has_unsaved(&self) -> bool {
+    pub(super) fn has_unsaved(&self) -> bool {
         !self.unsaved.is_empty()
     }
 
     /// Takes the record as it was just read, and the targets that receive alerts. Returns the record to store, if it differs.
-    pub fn merge(&mut self, stored: &Record, targets: &[&str]) -> Option<Record> {
+    pub(super) fn merge(&mut self, stored: &Record, targets: &[&str]) -> Option<Record> {
         self.record = stored.clone();
         for ((target, key), trouble) in &self.unsaved {
             self.record.set(target, key, trouble.as_ref());

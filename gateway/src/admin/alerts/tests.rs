@@ -149,6 +149,18 @@ fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
 }
 
 #[test]
+fn trouble_that_an_outage_hid_has_time_to_reappear() {
+    let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
+    gateway.run(record, 100, &["Disk /a is full."]);
+    gateway.has_quorum = false;
+    gateway.run(record, 600, &[OUTAGE]);
+    gateway.has_quorum = true;
+    assert_eq!(gateway.run(record, 10, &[]), []);
+    let sent = gateway.run(record, 100, &["Disk /a is full."]);
+    assert_eq!((sent.len(), texts(&sent[0].ended)), (1, vec![OUTAGE]));
+}
+
+#[test]
 fn a_gateway_alone_reports_what_only_it_can_see() {
     let record = &mut Record::default();
     let own = [Trouble { gateway: Some("b".into()), ..trouble("The certificate has expired.") }];

@@ -10,16 +10,9 @@ const GRACE_SECS: u64 = 300;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
 
 pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
-    let of_feed = |feed| -> Vec<Problem> {
-        let BucketFeed { subscribers, .. } = feed;
-        let checks = [lost, failing, refused, far_behind];
-        subscribers
-            .iter()
-            .flat_map(|subscriber| checks.map(|check| check(feed, subscriber)))
-            .flatten()
-            .collect()
-    };
-    feeds.iter().flat_map(of_feed).collect()
+    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
+    let checks = [lost, failing, refused, far_behind];
+    subscribers.flat_map(|(feed, one)| checks.map(|check| check(feed, one))).flatten().collect()
 }
 
 /// Names are quoted, so that one that begins with a digit is not taken for a figure.

@@ -113,7 +113,7 @@ pub(crate) async fn all_feeds(gateway: &Gateway, now_ms: u64) -> Result<Vec<Buck
                 Err(DomainError::NoSuchBucket { .. }) => {}
                 // One bucket must not hide the state of all others.
                 Err(error @ DomainError::Damaged { .. }) => {
-                    tracing::warn!(bucket = %row.bucket, %error, "cannot read the bucket's feed")
+                    tracing::warn!(bucket = %row.bucket, %error, "cannot read the bucket's feed");
                 }
                 Err(error) => return Err(error),
             }
@@ -137,12 +137,12 @@ struct State {
 
 impl Survey {
     /// The result of the last survey that succeeded.
-    pub fn feeds(&self) -> Option<Arc<[BucketFeed]>> {
+    pub(super) fn feeds(&self) -> Option<Arc<[BucketFeed]>> {
         self.0.lock().feeds.clone()
     }
 
     /// Starts a survey unless one began within `max_age`. The receiver resolves when there is nothing to wait for.
-    pub fn start(
+    pub(super) fn start(
         self: &Arc<Self>,
         env: &Env,
         gateway: &Arc<Gateway>,
