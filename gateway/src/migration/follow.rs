@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long one call waits for a change. It is below the idle timeout of common proxies.
-const WAIT: Duration = Duration::from_secs(10);
-/// How long the other shards may take once one has returned changes.
+/// How long one call waits for a change. Each call has new readers, so it must outlast the 20 s for which an undecided event
+/// blocks a reader. It is below the idle timeout of common proxies.
+const WAIT: Duration = Duration::from_secs(30);
+/// How long shards without a backlog may take once one has returned changes.
 const WAIT_FOR_OTHERS: Duration = Duration::from_millis(250);
 
 /// The keys that have changed, and the position after those changes.
@@ -44,8 +45,12 @@ pub(super) async fn changes(
                 "changesAfter is not a position in this bucket's feed: use the feedPosition of a response";
             DomainError::InvalidArgument { reason: reason.into() }
         })?;
-    let mut batches = FuturesUnordered::new();
+    let (mut batches, mut behind) = (FuturesUnordered::new(), BTreeSet::new());
     for (index, (shard, cursor)) in Shard::all(&bucket.row).zip(&cursors).enumerate() {
+        // A busy shard must not end every call before a blocked one has returned.
+        if cursors.len() > 1 && gateway.feed.backlog(shard, *cursor, 1).await?.events > 0 {
+            behind.insert(index);
+        }
         let mut reader = gateway.feed.reader(shard, *cursor);
         batches.push(async move { (index, reader.next().await) });
     }
@@ -57,7 +62,10 @@ pub(super) async fn changes(
         }
         cursors[index] = batch.cursor;
         keys.extend(batch.events.into_iter().map(|event| event.change.key));
-        deadline = deadline.min(Instant::now() + WAIT_FOR_OTHERS);
+        behind.remove(&index);
+        if behind.is_empty() {
+            deadline = deadline.min(Instant::now() + WAIT_FOR_OTHERS);
+        }
     }
     Ok(Some(Changes { keys, position: position_of(&cursors) }))
 }
