@@ -1,10 +1,11 @@
 //! Buckets as text for people.
 
-use super::feed;
 use super::find::bucket_label;
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights};
 use super::table::{Table, shown};
+use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
+use hayloft_common::schema::setting::{Notification, Replicated, Replication, Setting};
 use hayloft_proto::admin::{BucketInfo, BucketListItem, BucketProperties, FeatureState};
 use serde_json::Value;
 
@@ -77,7 +78,7 @@ fn show(bucket: &BucketInfo) -> String {
         ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
         ("Versioning", versioning(bucket).into()),
     ];
-    pairs.extend(feed::summary(bucket));
+    pairs.extend(deliveries(bucket));
     if bucket.has_origin {
         pairs.push((
             "Migration",
@@ -100,6 +101,43 @@ pub(super) fn versioning(bucket: &BucketInfo) -> &'static str {
         Some(_) => "suspended (existing versions are kept, new ones are not)",
         None => "off",
     }
+}
+
+pub(super) fn stored<S: Setting>(bucket: &BucketInfo) -> anyhow::Result<Option<S>> {
+    let setting = bucket.settings.get(S::NAME).cloned().map(serde_json::from_value).transpose();
+    setting.with_context(|| format!("cannot parse the bucket's {} setting", S::NAME))
+}
+
+fn filter_text(prefix: &str, suffix: &str) -> String {
+    if prefix.is_empty() && suffix.is_empty() { String::new() } else { format!(" for {prefix}*{suffix}") }
+}
+
+fn notifications(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
+    let rules = stored::<Notification>(bucket)?.unwrap_or_default().rules()?;
+    Ok(rules
+        .iter()
+        .map(|rule| format!("to {}{}", rule.target, filter_text(&rule.filter.prefix, &rule.filter.suffix)))
+        .collect())
+}
+
+fn replication(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
+    let Some(setting) = stored::<Replication>(bucket)? else { return Ok(Vec::new()) };
+    let to = format!("to {}/{}", setting.target(), setting.destination());
+    let rule = |(prefix, effect)| {
+        let deletions = if effect == Replicated::WritesAndDeletions { "with" } else { "without" };
+        format!("{to}{}, {deletions} deletions", filter_text(prefix, ""))
+    };
+    Ok(setting.effects().into_iter().map(rule).collect())
+}
+
+/// The fields for a bucket's notifications and its replication.
+pub(super) fn deliveries(bucket: &BucketInfo) -> [(&'static str, String); 2] {
+    let line = |rules: anyhow::Result<Vec<String>>| match rules {
+        Ok(rules) if rules.is_empty() => "off".to_owned(),
+        Ok(rules) => rules.join("; "),
+        Err(error) => format!("unknown ({error})"),
+    };
+    [("Notifications", line(notifications(bucket))), ("Replication", line(replication(bucket)))]
 }
 
 fn website(bucket: &BucketInfo) -> String {

@@ -1,17 +1,17 @@
 //! `hayloft bucket notify`, `replicate` and `feed`, and the lag of subscribers as text.
 
+use super::bucket_text::{deliveries, stored};
 use super::find::{find_bucket, find_exact_bucket};
 use super::key::lifetime;
 use super::report::{Report, fields};
 use super::setting;
 use super::table::{Table, shown};
 use crate::client::{Client, read};
-use anyhow::Context as _;
 use clap::Args;
 use hayloft_common::config::size::human_duration;
-use hayloft_common::schema::setting::{EventSet, Notification, Replicated, Replication, Setting};
+use hayloft_common::schema::setting::{EventSet, Notification, Replication, Setting};
 use hayloft_proto::admin::{
-    BucketFeed, BucketInfo, Endpoint, FeedSubscriber, ReplicationProgress, SubscriberKind, UpdateBucketFeed,
+    BucketFeed, Endpoint, FeedSubscriber, ReplicationProgress, SubscriberKind, UpdateBucketFeed,
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -96,43 +96,6 @@ fn destination(text: &str) -> Result<(String, String), String> {
     }
 }
 
-fn stored<S: Setting>(bucket: &BucketInfo) -> anyhow::Result<Option<S>> {
-    let setting = bucket.settings.get(S::NAME).cloned().map(serde_json::from_value).transpose();
-    setting.with_context(|| format!("cannot parse the bucket's {} setting", S::NAME))
-}
-
-fn filter_text(prefix: &str, suffix: &str) -> String {
-    if prefix.is_empty() && suffix.is_empty() { String::new() } else { format!(" for {prefix}*{suffix}") }
-}
-
-fn notifications(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
-    let rules = stored::<Notification>(bucket)?.unwrap_or_default().rules()?;
-    Ok(rules
-        .iter()
-        .map(|rule| format!("to {}{}", rule.target, filter_text(&rule.filter.prefix, &rule.filter.suffix)))
-        .collect())
-}
-
-fn replication(bucket: &BucketInfo) -> anyhow::Result<Vec<String>> {
-    let Some(setting) = stored::<Replication>(bucket)? else { return Ok(Vec::new()) };
-    let to = format!("to {}/{}", setting.target(), setting.destination());
-    let rule = |(prefix, effect)| {
-        let deletions = if effect == Replicated::WritesAndDeletions { "with" } else { "without" };
-        format!("{to}{}, {deletions} deletions", filter_text(prefix, ""))
-    };
-    Ok(setting.effects().into_iter().map(rule).collect())
-}
-
-/// The fields of `hayloft bucket info`.
-pub(super) fn summary(bucket: &BucketInfo) -> [(&'static str, String); 2] {
-    let line = |rules: anyhow::Result<Vec<String>>| match rules {
-        Ok(rules) if rules.is_empty() => "off".to_owned(),
-        Ok(rules) => rules.join("; "),
-        Err(error) => format!("unknown ({error})"),
-    };
-    [("Notifications", line(notifications(bucket))), ("Replication", line(replication(bucket)))]
-}
-
 pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::Result<Report> {
     let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
     let mut setting = Notification::default();
@@ -155,7 +118,7 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
     }
     let value = if setting.is_empty() { Value::Null } else { json!(setting) };
     let (json, after) = setting::put(client, &bucket, Notification::NAME, value).await?;
-    let [notifications, _] = summary(&after);
+    let [notifications, _] = deliveries(&after);
     Ok(Report::new(json, fields(&[notifications])))
 }
 
@@ -165,7 +128,7 @@ pub(super) async fn replicate(client: &Client, options: &ReplicateOptions) -> an
     let setting =
         options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
     let (json, after) = setting::put(client, &bucket, Replication::NAME, json!(setting)).await?;
-    let [_, replication] = summary(&after);
+    let [_, replication] = deliveries(&after);
     let mut text = fields(&[replication]);
     if !options.off {
         let _ = writeln!(
