@@ -2,7 +2,6 @@
 //!
 //! They are labelled by target, which only an operator can add, and not by bucket, which clients can create.
 
-use super::metric::{MetricError, Metrics, as_gauge};
 use prometheus::IntGaugeVec;
 
 /// The subscribers of one target, over all buckets.
@@ -23,9 +22,11 @@ pub struct FeedMetrics {
 }
 
 impl FeedMetrics {
-    /// Registers the family.
-    pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let gauges = |name: &str, help: &str| m.int_gauges(name, help, &["target"]);
+    /// `register` takes a family's name, help text and labels.
+    pub(super) fn new<E>(
+        register: impl Fn(&str, &str, &[&str]) -> Result<IntGaugeVec, E>,
+    ) -> Result<Self, E> {
+        let gauges = |name: &str, help: &str| register(name, help, &["target"]);
         Ok(Self {
             backlog: gauges(
                 "hayloft_feed_backlog_events",
@@ -56,7 +57,7 @@ impl FeedMetrics {
             for (family, value) in
                 families.into_iter().zip([lag.backlog, lag.oldest_secs, lag.failing, lag.lost])
             {
-                family.with_label_values(&[target]).set(as_gauge(value));
+                family.with_label_values(&[target]).set(i64::try_from(value).unwrap_or(i64::MAX));
             }
         }
     }

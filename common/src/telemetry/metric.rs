@@ -129,12 +129,7 @@ impl Metrics {
         self.add(IntGauge::new(name, help))
     }
 
-    pub(super) fn int_gauges(
-        &self,
-        name: &str,
-        help: &str,
-        labels: &[&str],
-    ) -> Result<IntGaugeVec, MetricError> {
+    fn int_gauges(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntGaugeVec, MetricError> {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
@@ -512,7 +507,7 @@ impl ClusterMetrics {
                 "hayloft_encryption_oldest_generation",
                 "The oldest key generation that is accepted; below the newest during a conversion or rotation",
             )?,
-            feeds: FeedMetrics::new(m)?,
+            feeds: FeedMetrics::new(|name, help, labels| m.int_gauges(name, help, labels))?,
             rejected_rows: m.int_counters("hayloft_rejected_rows_total", "Rows from a storage node that failed authentication", &["id"])?,
             replication_factor: [factor("hayloft_replication_factor")?, factor("garage_replication_factor")?],
         })
@@ -587,7 +582,7 @@ pub fn waiting_polls(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge("hayloft_k2v_waiting_polls", "K2V polls waiting for a change")
 }
 
-pub(super) fn as_gauge(value: u64) -> i64 {
+fn as_gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
