@@ -74,7 +74,12 @@ impl Feed {
 
     /// Opens the feed if it is closed. Every write that begins after this returns has an event after the cursor. Two round trips.
     pub async fn open(&self, shard: Shard) -> Result<Cursor, DomainError> {
-        let present = self.raise(shard, Marks::default()).await;
+        self.open_above(shard, Marks::default()).await
+    }
+
+    /// As [`Feed::open`], for a caller that has seen marks which may be on a minority only.
+    pub(super) async fn open_above(&self, shard: Shard, seen: Marks) -> Result<Cursor, DomainError> {
+        let present = self.raise(shard, seen).await;
         if !present.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
             self.store.require(Capability::ChangeFeed)?;
         }

@@ -231,7 +231,7 @@ impl Outbox {
         self.attempts.iter().flat_map(|attempt| attempt.withdrawals(self.shard)).collect()
     }
 
-    /// Withdraws the events of attempts whose write is not refused. If that fails, readers only deliver them as duplicates.
+    /// Withdraws the events of attempts whose write is not refused. If that fails, the write still stands, and readers may deliver them.
     pub(crate) async fn withdraw_others(&mut self) {
         if let Err(error) = self.abort().await {
             tracing::debug!(%error, "cannot withdraw the events of an attempt");

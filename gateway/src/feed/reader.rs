@@ -171,7 +171,7 @@ impl Reader {
         // A cursor above the seal is not one of this feed, or the nodes were restored from an older snapshot.
         let (cursor, to) =
             if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.sealed {
-                let cursor = self.feed.open(self.shard).await?;
+                let cursor = self.feed.open_above(self.shard, marks).await?;
                 (cursor, cursor.date.max(from).max(self.feed.env.clock.wall_micros()))
             } else if marks.trimmed > from {
                 (Cursor { date: marks.trimmed, ..self.cursor }, marks.trimmed)

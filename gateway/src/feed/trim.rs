@@ -40,7 +40,9 @@ impl Feed {
     ) -> Result<Trimmed, DomainError> {
         let (marks, newest) = self.raise(shard, Marks::default()).await?;
         if !marks.is_open() {
-            self.close(shard).await?;
+            if !marks.is_zero() {
+                self.drop_until(shard, marks, newest).await?;
+            }
             return Ok(Trimmed::Closed);
         }
         let mut read = marks.sealed;
@@ -87,10 +89,11 @@ impl Feed {
     /// Writes `marks`, and lets the nodes drop the events up to `date`, but only once every reader is sure to report their loss.
     async fn drop_until(&self, shard: Shard, marks: Marks, date: u64) -> Result<(), DomainError> {
         let date = date.max(marks.trimmed);
-        if !self.planted.has(PlantedBug::DropBeforeGone) {
-            self.raise(shard, Marks { sealed: marks.sealed.max(date), trimmed: date, ..marks }).await?;
-        }
-        self.raise(shard, Marks { dropped: date, ..Marks::default() }).await.map(drop)
+        let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };
+        let marks = Marks { sealed: marks.sealed.max(date), trimmed, ..marks };
+        self.raise(shard, marks).await?;
+        // With `trimmed` again, because this may reach a node that the first call missed.
+        self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)
     }
 
     /// Counts up to `limit` events from `until` downwards, by the node of a read quorum that has most.

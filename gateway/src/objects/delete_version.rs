@@ -127,7 +127,8 @@ impl Objects {
             // An attempt of this or an earlier request may have deleted it without recording an event.
             Outcome::Aborted(NotRemoved::Absent) => {
                 let change = change::deleted(key, Some(name));
-                self.rows.feed.announce(shard_of(bucket, key), write.row_stamp(), change).await?;
+                let stamp = write.row_stamp().right_above().unwrap_or(write.row_stamp());
+                self.rows.feed.announce(shard_of(bucket, key), stamp, change).await?;
                 Ok(plan.deleted)
             }
             Outcome::Aborted(NotRemoved::OtherKind) => Ok(Deleted::default()),

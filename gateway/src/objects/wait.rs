@@ -3,19 +3,19 @@
 use super::Objects;
 use super::row::shard_of;
 use crate::control::types::Bucket;
-use crate::store::feed::{Wake, Watch};
+use crate::store::feed::Watch;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::feed::Watched;
 
 pub struct ObjectWatch(Box<dyn Watch>);
 
 impl ObjectWatch {
-    /// Returns when the object may have changed since the caller last read it. Cancel-safe.
+    /// Returns when the object may have changed since the caller last read it, or after half a minute. Cancel-safe.
     ///
     /// An acknowledged write is on a write quorum, and a read quorum is watched, so one of its nodes reports the write. The first calls
     /// return at once, with the state that each node already has.
     pub async fn changed(&mut self) {
-        while self.0.wait(Stamp::ZERO).await == Wake::Quiet {}
+        self.0.wait(Stamp::ZERO).await;
     }
 }
 
