@@ -1,11 +1,10 @@
 //! The change feed over replicas that lag and die: which writes have events, what they cost, and how a feed is trimmed.
 
-use crate::domain_support::{
-    YEARS_10_MS, body_of, bucket, config, gateway, gateway_with, md5_hex, put, put_of,
-};
+use crate::domain_support::{YEARS_10_MS, body_of, bucket, config, md5_hex, put, put_of};
 use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use futures::future::join_all;
+use hayloft_common::env::{Clock, Env};
 use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_gateway::domain::{
     Cause, ChangeKind, Cursor, Deletion, Event, Gap, Gateway, Precondition, Reader, Retention, Shard,
@@ -14,6 +13,28 @@ use hayloft_gateway::domain::{
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Follows tokio's paused time.
+struct PausedClock {
+    start: tokio::time::Instant,
+    offset_ms: i64,
+}
+
+impl Clock for PausedClock {
+    fn wall_micros(&self) -> u64 {
+        (1_800_000_000_000_000 + self.monotonic().as_micros() as u64)
+            .saturating_add_signed(self.offset_ms * 1000)
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.start.elapsed()
+    }
+}
+
+fn gateway_at(store: &Arc<Replicas>, offset_ms: i64) -> Arc<Gateway> {
+    let clock = Arc::new(PausedClock { start: tokio::time::Instant::now(), offset_ms });
+    Gateway::new(Env { clock, ..Env::real() }, store.clone(), config())
+}
 
 fn shard() -> Shard {
     Shard { bucket: bucket(1).id(), index: 0 }
@@ -32,7 +53,7 @@ async fn drain(reader: &mut Reader) -> (Vec<Event>, Vec<Gap>, Option<Cursor>) {
 }
 
 async fn opened(store: &Arc<Replicas>) -> (Arc<Gateway>, Cursor, Reader) {
-    let gateway = gateway(store);
+    let gateway = gateway_at(store, 0);
     let cursor = gateway.feed.open(shard()).await.unwrap();
     let reader = gateway.feed.reader(shard(), cursor);
     (gateway, cursor, reader)
@@ -45,7 +66,7 @@ fn keys(events: &[Event]) -> Vec<&str> {
 #[tokio::test(start_paused = true)]
 async fn only_a_gateways_first_write_to_a_feed_takes_another_round_trip() {
     let (store, bucket) = (Arc::new(Replicas::new(3, 1)), bucket(1));
-    let writer = gateway(&store);
+    let writer = gateway_at(&store, 0);
     put(&writer, &bucket, "before", b"0").await.unwrap();
     assert!(!store.calls().contains_key("write_events"));
     let (_, _, mut reader) = opened(&store).await;
@@ -100,7 +121,7 @@ async fn of_racing_creations_only_the_winners_have_events_whatever_the_clocks_sa
         store.set_page(3);
         let (reading, _, mut reader) = opened(&store).await;
         reading.feed.set_seal_delay(Duration::ZERO);
-        let writers = [0, YEARS_10_MS, -YEARS_10_MS].map(|offset| gateway_with(&store, offset, config()));
+        let writers = [0, YEARS_10_MS, -YEARS_10_MS].map(|offset| gateway_at(&store, offset));
         let write = |(n, writer): (usize, &Arc<Gateway>)| {
             let (writer, bucket) = (writer.clone(), bucket.clone());
             async move {
@@ -175,6 +196,7 @@ async fn a_feed_that_nobody_reads_is_closed_and_a_returning_reader_is_told() {
     let (store, bucket) = (Arc::new(Replicas::new(3, 5)), bucket(1));
     let (gateway, _, mut reader) = opened(&store).await;
     put(&gateway, &bucket, "unread", b"x").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(gateway.feed.trim(shard(), &[], Retention::default()).await.unwrap(), Trimmed::Open);
     let at_once = Retention { keep_read: Duration::ZERO, ..Retention::default() };
     assert_eq!(gateway.feed.trim(shard(), &[], at_once).await.unwrap(), Trimmed::Closed);

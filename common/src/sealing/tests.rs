@@ -27,6 +27,7 @@ macro_rules! for_each_kind {
         $check::<AliasRow>($($argument)?);
         $check::<AdminTokenRow>($($argument)?);
         $check::<SettingsRow>($($argument)?);
+        $check::<FeedRow>($($argument)?);
     };
 }
 

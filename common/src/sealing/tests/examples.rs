@@ -8,6 +8,7 @@ use crate::crypt::{BlockCipher, CustomerKey, EncryptedBlock};
 use crate::hash::Hash;
 use crate::id::{BucketId, UploadId, VersionId};
 use crate::k2v::{Context, Item, WriterId};
+use crate::schema::feed::{Cause, Change, ChangeKind, EventBody, EventState, FeedEntry, FeedRow};
 use crate::schema::{
     AdminTokenRow, AliasRow, BlockEntry, BucketRow, Checksum, ChecksumAlgorithm, ChecksumKind, K2vItemRow,
     KeyId, KeyRow, Lock, ManifestRow, ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState,
@@ -303,5 +304,33 @@ impl Example for SettingsRow {
 
     fn authenticated(&self) -> Vec<Vec<u8>> {
         self.documents.iter().map(|document| codec::msgpack(&[], &(self.bucket, document))).collect()
+    }
+}
+
+impl Example for FeedRow {
+    fn states() -> Vec<Self> {
+        let change = Change {
+            kind: ChangeKind::Put,
+            key: "key".into(),
+            version: Some("null".into()),
+            size: SIZE,
+            etag: MARK.into(),
+        };
+        let [operation, access_key, request_id, address] = [MARK; 4].map(str::to_owned);
+        let cause = Cause { operation, access_key, request_id, address, is_replica: true };
+        let body = EventBody::Plain { time_ms: 3, change, cause };
+        let row = |state| Self {
+            bucket: BUCKET,
+            shard: 0,
+            entry: FeedEntry::Event { date: 4, stamp: at(1), state },
+        };
+        [EventState::Tentative(body.clone()), EventState::Committed(body), EventState::Withdrawn]
+            .map(row)
+            .into()
+    }
+
+    fn authenticated(&self) -> Vec<Vec<u8>> {
+        let has_body = matches!(&self.entry, FeedEntry::Event { state, .. } if state.body().is_some());
+        has_body.then(|| codec::encode(self)).into_iter().collect()
     }
 }

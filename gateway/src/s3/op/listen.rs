@@ -51,11 +51,12 @@ pub(in crate::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Result<
     }));
     request.slot.release();
     let now = Instant::now();
-    let (next_ping, next_check) = (now, now + REAUTHORIZE_INTERVAL);
-    let listener = Listener { cx, batches, position, ping_interval, next_ping, next_check, _poll: poll };
+    let (next_ping, next_check) = (now + ping_interval, now + REAUTHORIZE_INTERVAL);
+    let mut listener = Listener { cx, batches, position, ping_interval, next_ping, next_check, _poll: poll };
+    let first = stream::iter([Ok(listener.ping())]);
     let lines =
         stream::unfold(listener, |mut listener| async move { Some((listener.next().await?, listener)) });
-    let mut response = Response::new(ResponseBody::Stream { stream: lines.boxed(), left: None });
+    let mut response = Response::new(ResponseBody::Stream { stream: first.chain(lines).boxed(), left: None });
     set(response.headers_mut(), "content-type", "application/x-ndjson");
     set(response.headers_mut(), "cache-control", "no-store");
     // Otherwise nginx holds lines back.
