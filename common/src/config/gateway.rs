@@ -134,8 +134,8 @@ pub struct K2vApiConfig {
     /// Largest body of a batch, in bytes of JSON: 4 KiB to 64 MiB.
     #[serde(deserialize_with = "de_usize")]
     pub max_batch_size: usize,
-    /// Polls that may wait at once: 1 to 1,000,000. They do not count as concurrent requests; their connections come
-    /// on top of `limits.max_connections`.
+    /// K2V polls, S3 listeners and S3 reads with `x-hayloft-wait` that may wait at once: 1 to 1,000,000. They do not count as
+    /// concurrent requests; their connections come on top of `limits.max_connections`.
     pub max_polls: usize,
 }
 

@@ -23,35 +23,39 @@ pub struct Signable<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Missing(pub String);
 
-/// How the path enters the canonical request.
+/// How the path and the query enter the canonical request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PathForm {
+pub enum Form {
     /// Decoded and encoded again: what the specification says.
     Encoded,
     /// As sent: what clients do that leave characters such as `!` or `(` unencoded.
     Raw,
     /// As sent, and encoded once more: what the specification says for services other than S3, and `k2v-client` does.
     Twice,
+    /// As `Encoded`, but the values of a repeated parameter stay in the order sent, as in MinIO's Go client.
+    ValuesAsSent,
 }
 
 /// The canonical request. `signed_headers` in lower case and sorted; `payload_hash` as the client stated it.
 /// The query parameter `X-Amz-Signature` is left out.
 pub fn canonical_request(
     request: Signable<'_>,
-    path: PathForm,
+    form: Form,
     signed_headers: &[&str],
     payload_hash: &str,
 ) -> Result<Vec<u8>, Missing> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(request.method.as_bytes());
     out.push(b'\n');
-    match path {
-        PathForm::Encoded => out.extend_from_slice(percent::encode(request.path, false).as_bytes()),
-        PathForm::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
-        PathForm::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),
+    match form {
+        Form::Encoded | Form::ValuesAsSent => {
+            out.extend_from_slice(percent::encode(request.path, false).as_bytes())
+        }
+        Form::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
+        Form::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),
     }
     out.push(b'\n');
-    out.extend_from_slice(canonical_query(request.query).as_bytes());
+    out.extend_from_slice(canonical_query(request.query, form).as_bytes());
     out.push(b'\n');
     for name in signed_headers {
         out.extend_from_slice(name.as_bytes());
@@ -66,13 +70,17 @@ pub fn canonical_request(
     Ok(out)
 }
 
-fn canonical_query(query: &Query) -> String {
+fn canonical_query(query: &Query, form: Form) -> String {
     let mut pairs: Vec<(String, String)> = query
         .iter()
         .filter(|(name, _)| *name != "X-Amz-Signature")
         .map(|(name, value)| (percent::encode(name, true), percent::encode(value, true)))
         .collect();
-    pairs.sort_unstable();
+    if form == Form::ValuesAsSent {
+        pairs.sort_by(|a, b| a.0.cmp(&b.0));
+    } else {
+        pairs.sort_unstable();
+    }
     let joined: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     joined.join("&")
 }
@@ -107,7 +115,7 @@ mod tests {
     use super::*;
     use http::HeaderValue;
 
-    fn canonical(path: &str, query: &str, headers: &HeaderMap, form: PathForm, signed: &[&str]) -> String {
+    fn canonical(path: &str, query: &str, headers: &HeaderMap, form: Form, signed: &[&str]) -> String {
         let query = Query::parse(query).unwrap();
         let decoded = percent::decode(path, false).unwrap();
         let request = Signable {
@@ -122,12 +130,22 @@ mod tests {
     }
 
     #[test]
+    fn the_values_of_a_repeated_parameter_are_sorted_or_kept_in_order() {
+        for (form, query) in [(Form::Encoded, "\na=1&e=x&e=y\n"), (Form::ValuesAsSent, "\na=1&e=y&e=x\n")] {
+            assert!(
+                canonical("/", "e=y&a=1&e=x", &HeaderMap::new(), form, &["host"]).contains(query),
+                "{form:?}"
+            );
+        }
+    }
+
+    #[test]
     fn query_parameters_are_sorted_and_encoded() {
         let text = canonical(
             "/b/k",
             "b=2&a=%2f+&X-Amz-Signature=00&a=%21&uploads",
             &HeaderMap::new(),
-            PathForm::Encoded,
+            Form::Encoded,
             &["host"],
         );
         assert_eq!(text, "GET\n/b/k\na=%21&a=%2F%20&b=2&uploads=\nhost:example.org\n\nhost\nHASH");
@@ -135,11 +153,11 @@ mod tests {
 
     #[test]
     fn paths_are_not_normalised_and_encoded_once() {
-        let encoded = canonical("/b//../a%20b!", "", &HeaderMap::new(), PathForm::Encoded, &[]);
+        let encoded = canonical("/b//../a%20b!", "", &HeaderMap::new(), Form::Encoded, &[]);
         assert!(encoded.starts_with("GET\n/b//../a%20b%21\n"), "{encoded}");
-        let raw = canonical("/b//../a%20b!", "", &HeaderMap::new(), PathForm::Raw, &[]);
+        let raw = canonical("/b//../a%20b!", "", &HeaderMap::new(), Form::Raw, &[]);
         assert!(raw.starts_with("GET\n/b//../a%20b!\n"), "{raw}");
-        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), PathForm::Twice, &[]);
+        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), Form::Twice, &[]);
         assert!(twice.starts_with("GET\n/b/a%252Fb%2520c\n"), "{twice}");
     }
 
@@ -148,7 +166,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.append("x-amz-meta-a", HeaderValue::from_static("  one   two "));
         headers.append("x-amz-meta-a", HeaderValue::from_bytes("ü".as_bytes()).unwrap());
-        let text = canonical("/", "", &headers, PathForm::Encoded, &["x-amz-meta-a"]);
+        let text = canonical("/", "", &headers, Form::Encoded, &["x-amz-meta-a"]);
         assert!(text.contains("\nx-amz-meta-a:one two,ü\n\n"), "{text}");
     }
 
@@ -158,7 +176,7 @@ mod tests {
         let headers = HeaderMap::new();
         let request =
             Signable { method: "GET", raw_path: "/", path: "/", query: &query, headers: &headers, host: "" };
-        let missing = canonical_request(request, PathForm::Encoded, &["expect"], "").unwrap_err();
+        let missing = canonical_request(request, Form::Encoded, &["expect"], "").unwrap_err();
         assert_eq!(missing, Missing("expect".into()));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! After it the caller is known, and so is how the body must be verified.
 
-use super::canonical::{self, PathForm, Signable};
+use super::canonical::{self, Form, Signable};
 use super::chunked::ChunkSigner;
 use super::error::Signed;
 use super::error::{AuthError, SignatureMismatch};
@@ -443,12 +443,15 @@ fn check_signature(
         Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
     };
     let sign = |form| sign_as(request, form);
-    let signed = sign(PathForm::Encoded)?;
+    let signed = sign(Form::Encoded)?;
     if sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature) {
         return Ok(());
     }
-    let others: &[PathForm] =
-        if claim.credential.service == "s3" { &[PathForm::Raw] } else { &[PathForm::Raw, PathForm::Twice] };
+    let others: &[Form] = if claim.credential.service == "s3" {
+        &[Form::Raw, Form::ValuesAsSent]
+    } else {
+        &[Form::Raw, Form::Twice]
+    };
     for form in others {
         if sigv4::equal(&key.sign(&sign(*form)?.string_to_sign), &claim.signature) {
             return Ok(());
@@ -461,7 +464,7 @@ fn check_signature(
         // What a proxy made of it was signed otherwise.
         let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
         let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };
-        for form in [PathForm::Encoded, PathForm::Raw] {
+        for form in [Form::Encoded, Form::Raw, Form::ValuesAsSent] {
             if sigv4::equal(&key.sign(&sign_as(public, form)?.string_to_sign), &claim.signature) {
                 return Ok(());
             }
