@@ -25,7 +25,7 @@ pub struct Missing(pub String);
 
 /// How the path and the query enter the canonical request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Form {
+pub enum CanonicalForm {
     /// Decoded and encoded again: what the specification says.
     Encoded,
     /// As sent: what clients do that leave characters such as `!` or `(` unencoded.
@@ -40,7 +40,7 @@ pub enum Form {
 /// The query parameter `X-Amz-Signature` is left out.
 pub fn canonical_request(
     request: Signable<'_>,
-    form: Form,
+    form: CanonicalForm,
     signed_headers: &[&str],
     payload_hash: &str,
 ) -> Result<Vec<u8>, Missing> {
@@ -48,11 +48,11 @@ pub fn canonical_request(
     out.extend_from_slice(request.method.as_bytes());
     out.push(b'\n');
     match form {
-        Form::Encoded | Form::ValuesAsSent => {
+        CanonicalForm::Encoded | CanonicalForm::ValuesAsSent => {
             out.extend_from_slice(percent::encode(request.path, false).as_bytes())
         }
-        Form::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
-        Form::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),
+        CanonicalForm::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
+        CanonicalForm::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),
     }
     out.push(b'\n');
     out.extend_from_slice(canonical_query(request.query, form).as_bytes());
@@ -70,13 +70,13 @@ pub fn canonical_request(
     Ok(out)
 }
 
-fn canonical_query(query: &Query, form: Form) -> String {
+fn canonical_query(query: &Query, form: CanonicalForm) -> String {
     let mut pairs: Vec<(String, String)> = query
         .iter()
         .filter(|(name, _)| *name != "X-Amz-Signature")
         .map(|(name, value)| (percent::encode(name, true), percent::encode(value, true)))
         .collect();
-    if form == Form::ValuesAsSent {
+    if form == CanonicalForm::ValuesAsSent {
         pairs.sort_by(|a, b| a.0.cmp(&b.0));
     } else {
         pairs.sort_unstable();
@@ -115,7 +115,13 @@ mod tests {
     use super::*;
     use http::HeaderValue;
 
-    fn canonical(path: &str, query: &str, headers: &HeaderMap, form: Form, signed: &[&str]) -> String {
+    fn canonical(
+        path: &str,
+        query: &str,
+        headers: &HeaderMap,
+        form: CanonicalForm,
+        signed: &[&str],
+    ) -> String {
         let query = Query::parse(query).unwrap();
         let decoded = percent::decode(path, false).unwrap();
         let request = Signable {
@@ -131,7 +137,9 @@ mod tests {
 
     #[test]
     fn the_values_of_a_repeated_parameter_are_sorted_or_kept_in_order() {
-        for (form, query) in [(Form::Encoded, "\na=1&e=x&e=y\n"), (Form::ValuesAsSent, "\na=1&e=y&e=x\n")] {
+        for (form, query) in
+            [(CanonicalForm::Encoded, "\na=1&e=x&e=y\n"), (CanonicalForm::ValuesAsSent, "\na=1&e=y&e=x\n")]
+        {
             assert!(
                 canonical("/", "e=y&a=1&e=x", &HeaderMap::new(), form, &["host"]).contains(query),
                 "{form:?}"
@@ -145,7 +153,7 @@ mod tests {
             "/b/k",
             "b=2&a=%2f+&X-Amz-Signature=00&a=%21&uploads",
             &HeaderMap::new(),
-            Form::Encoded,
+            CanonicalForm::Encoded,
             &["host"],
         );
         assert_eq!(text, "GET\n/b/k\na=%21&a=%2F%20&b=2&uploads=\nhost:example.org\n\nhost\nHASH");
@@ -153,11 +161,11 @@ mod tests {
 
     #[test]
     fn paths_are_not_normalised_and_encoded_once() {
-        let encoded = canonical("/b//../a%20b!", "", &HeaderMap::new(), Form::Encoded, &[]);
+        let encoded = canonical("/b//../a%20b!", "", &HeaderMap::new(), CanonicalForm::Encoded, &[]);
         assert!(encoded.starts_with("GET\n/b//../a%20b%21\n"), "{encoded}");
-        let raw = canonical("/b//../a%20b!", "", &HeaderMap::new(), Form::Raw, &[]);
+        let raw = canonical("/b//../a%20b!", "", &HeaderMap::new(), CanonicalForm::Raw, &[]);
         assert!(raw.starts_with("GET\n/b//../a%20b!\n"), "{raw}");
-        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), Form::Twice, &[]);
+        let twice = canonical("/b/a%2Fb%20c", "", &HeaderMap::new(), CanonicalForm::Twice, &[]);
         assert!(twice.starts_with("GET\n/b/a%252Fb%2520c\n"), "{twice}");
     }
 
@@ -166,7 +174,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.append("x-amz-meta-a", HeaderValue::from_static("  one   two "));
         headers.append("x-amz-meta-a", HeaderValue::from_bytes("ü".as_bytes()).unwrap());
-        let text = canonical("/", "", &headers, Form::Encoded, &["x-amz-meta-a"]);
+        let text = canonical("/", "", &headers, CanonicalForm::Encoded, &["x-amz-meta-a"]);
         assert!(text.contains("\nx-amz-meta-a:one two,ü\n\n"), "{text}");
     }
 
@@ -176,7 +184,7 @@ mod tests {
         let headers = HeaderMap::new();
         let request =
             Signable { method: "GET", raw_path: "/", path: "/", query: &query, headers: &headers, host: "" };
-        let missing = canonical_request(request, Form::Encoded, &["expect"], "").unwrap_err();
+        let missing = canonical_request(request, CanonicalForm::Encoded, &["expect"], "").unwrap_err();
         assert_eq!(missing, Missing("expect".into()));
     }
 }

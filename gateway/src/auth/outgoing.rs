@@ -1,6 +1,6 @@
 //! Signatures of requests that we send to other stores.
 
-use super::canonical::{Form, Signable, canonical_request};
+use super::canonical::{CanonicalForm, Signable, canonical_request};
 use super::error::Signed;
 use super::sigv4::{ALGORITHM, Credential, SigningKeys};
 use crate::http::query::Query;
@@ -49,7 +49,8 @@ impl Signer {
             host,
         };
         // All that is named is there.
-        let canonical = canonical_request(signable, Form::Encoded, &names, UNSIGNED).unwrap_or_default();
+        let canonical =
+            canonical_request(signable, CanonicalForm::Encoded, &names, UNSIGNED).unwrap_or_default();
         let signed = Signed::new(canonical, now_secs, &credential);
         let signature = self.keys.derive(&self.secret, &credential).sign(&signed.string_to_sign);
         let text = format!(

@@ -3,7 +3,7 @@
 //! Other `x-amz-…` parameters of a presigned URL stand for headers: see [`hoisted`].
 
 use super::AuthError;
-use super::canonical::{Form, Signable, canonical_request};
+use super::canonical::{CanonicalForm, Signable, canonical_request};
 use super::error::Signed;
 use super::public_url::PublicUrl;
 use super::sigv4::{ALGORITHM, Credential, SigningKey, parse_signature, parse_signed_headers};
@@ -125,7 +125,7 @@ impl Link<'_> {
             host: &self.at.host,
         };
         // No header but the host is signed, and that is there.
-        let canonical = canonical_request(request, Form::Encoded, &["host"], "UNSIGNED-PAYLOAD");
+        let canonical = canonical_request(request, CanonicalForm::Encoded, &["host"], "UNSIGNED-PAYLOAD");
         let signed = Signed::new(canonical.unwrap_or_default(), now_secs, &credential);
         let signature = SigningKey::derive(secret, &credential).sign(&signed.string_to_sign);
         format!("{}://{}{raw_path}?{text}&X-Amz-Signature={signature}", self.at.scheme, self.at.host)

@@ -2,7 +2,7 @@
 //!
 //! After it the caller is known, and so is how the body must be verified.
 
-use super::canonical::{self, Form, Signable};
+use super::canonical::{self, CanonicalForm, Signable};
 use super::chunked::ChunkSigner;
 use super::error::Signed;
 use super::error::{AuthError, SignatureMismatch};
@@ -443,14 +443,14 @@ fn check_signature(
         Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
     };
     let sign = |form| sign_as(request, form);
-    let signed = sign(Form::Encoded)?;
+    let signed = sign(CanonicalForm::Encoded)?;
     if sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature) {
         return Ok(());
     }
-    let others: &[Form] = if claim.credential.service == "s3" {
-        &[Form::Raw, Form::ValuesAsSent]
+    let others: &[CanonicalForm] = if claim.credential.service == "s3" {
+        &[CanonicalForm::Raw, CanonicalForm::ValuesAsSent]
     } else {
-        &[Form::Raw, Form::Twice]
+        &[CanonicalForm::Raw, CanonicalForm::Twice]
     };
     for form in others {
         if sigv4::equal(&key.sign(&sign(*form)?.string_to_sign), &claim.signature) {
@@ -464,7 +464,7 @@ fn check_signature(
         // What a proxy made of it was signed otherwise.
         let (raw_path, decoded) = (format!("{path}{}", request.raw_path), format!("{path}{}", request.path));
         let public = Signable { raw_path: &raw_path, path: &decoded, host, ..request };
-        for form in [Form::Encoded, Form::Raw, Form::ValuesAsSent] {
+        for form in [CanonicalForm::Encoded, CanonicalForm::Raw, CanonicalForm::ValuesAsSent] {
             if sigv4::equal(&key.sign(&sign_as(public, form)?.string_to_sign), &claim.signature) {
                 return Ok(());
             }

@@ -1,6 +1,6 @@
 //! Server-side encryption as requests see it: the mode of an object, its customer key (SSE-C), and its concealed ETag.
 //!
-//! The mode is an entry in the metadata of an object or upload. Whoever reads or writes the bytes of an SSE-C object must present the
+//! The mode is an entry in the metadata of an object or upload. A request that reads or writes the bytes of an SSE-C object must present the
 //! key that this entry recognizes. Nothing else needs the key. [`crate::blocks`] does the encryption itself.
 
 use super::Objects;
