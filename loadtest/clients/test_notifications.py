@@ -352,5 +352,5 @@ def test_mc_event(cluster: Cluster, s3: Any, bucket: str, hook: Receiver, tmp_pa
     wait_until_delivered(cluster, bucket)
     assert hook.events() == [("s3:ObjectCreated:Put", "a.jpg"), ("s3:ObjectRemoved:Delete", "a.jpg")]
     assert {record["eventSource"] for record in hook.records()} == {"minio:s3"}
-    mc("rm", f"h/{bucket}", arn).check_returncode()
+    mc("rm", f"h/{bucket}", arn, "--event", "put,delete", "--suffix", ".jpg").check_returncode()
     assert cluster.ctl("bucket", "feed", bucket)["subscribers"] == []
