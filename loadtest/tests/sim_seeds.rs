@@ -10,11 +10,15 @@ const FIRST: u64 = 1_000;
 const OTHERS: std::ops::Range<u64> = 1_001..1_006;
 /// A seed that plans a second machine for a token, and a removal.
 const JOINING: u64 = 1;
+/// A seed whose feed has a webhook and replication, and one whose feed is trimmed to a single event.
+const WITH_TARGETS: u64 = 5;
+const WITH_TRIMMING: u64 = 16;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
 /// Planted bugs that `src/sim/staged.rs` and `src/sim/feed/tests.rs` find instead of a seed.
-const STAGED: [Bug; 4] = [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen, Bug::NoSecondRead];
+const STAGED: [Bug; 5] =
+    [Bug::PromiseNotDurable, Bug::NoWriteBack, Bug::ChangesUnseen, Bug::SealOldSetOnly, Bug::NoSecondRead];
 /// The planted bugs of encryption, with what the checks must report. Nearly every seed finds them.
 const OF_ENCRYPTION: [(Bug, &str); 5] = [
     (Bug::EtagInCondition, "E1: an ETag in hexadecimal was sent"),
@@ -81,6 +85,40 @@ fn versions_stay_until_they_are_deleted() {
 #[test]
 fn items_keep_what_nobody_has_seen_and_pollers_miss_nothing() {
     items(FIRST);
+}
+
+/// With a change feed. `done` is what its consumers must have done besides reading.
+fn with_feed(seed: u64, workload: &str, done: &[&str]) {
+    let arguments = format!(" --feed --workload {workload}");
+    let workload = Some(Workload::from_str(workload, false).expect("a workload"));
+    passes(
+        Options { feed: Some(true), workload, ..options(seed) },
+        &arguments,
+        &[&["feed: event"], done].concat(),
+    );
+}
+
+#[test]
+fn a_webhook_and_a_replica_get_every_write() {
+    with_feed(WITH_TARGETS, "objects", &["webhook: event", "replication: put", "feed: waiter woke"]);
+}
+
+#[test]
+fn trimmed_events_are_reported_as_gaps_and_deleted() {
+    with_feed(WITH_TRIMMING, "objects", &["feed: gap", "feed: within its bound"]);
+}
+
+#[test]
+fn refused_conditional_writes_have_no_events() {
+    with_feed(FIRST, "conditional", &["conditional put: PreconditionFailed"]);
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn more_seeds_pass_with_a_feed() {
+    for workload in ["objects", "conditional", "versions"] {
+        OTHERS.take(2).for_each(|seed| with_feed(seed, workload, &[]));
+    }
 }
 
 #[test]

@@ -34,8 +34,8 @@ use waiters::Waiter;
 
 /// For consumers to subscribe on a healthy cluster.
 const SUBSCRIBE_WITHIN: Duration = Duration::from_mins(1);
-/// For consumers to catch up on a converged cluster. A webhook's longest backoff is 5 minutes.
-const CATCH_UP_WITHIN: Duration = Duration::from_mins(12);
+/// For consumers to catch up on a converged cluster. Targets fail for less than a minute, so no backoff is longer than this.
+const CATCH_UP_WITHIN: Duration = Duration::from_mins(3);
 /// Violations of one kind that are reported.
 const SHOWN: usize = 10;
 

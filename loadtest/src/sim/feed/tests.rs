@@ -1,10 +1,14 @@
-//! Staged situations that random runs seldom meet. Each passes the checks of a run, and fails them with its planted bug.
+//! Staged situations that random runs seldom meet. Each ends well without its planted bug, and badly with it.
 
 use super::Consumers;
-use crate::sim::clients::Site;
+use crate::sim::clients::{BUCKET, Site};
 use crate::sim::knobs::{FeedKnobs, Knobs};
+use crate::sim::net::Link;
 use crate::sim::options::Bug;
 use crate::sim::quiet::on_a_changed_cluster;
+use crate::sim::world::{World, role};
+use hayloft_common::layout::{Phase, StagedChanges};
+use hayloft_gateway::domain::{Reader, Shard};
 use std::time::Duration;
 
 const KEY: &str = "key";
@@ -42,4 +46,77 @@ fn replication_reads_an_object_again_after_it_has_sent_it() {
     let feed = FeedKnobs { has_replication: true, ..FeedKnobs::default() };
     assert_eq!(with_consumers(None, feed, replaced_during_its_upload), Some(20));
     assert_eq!(with_consumers(Some(Bug::NoSecondRead), feed, replaced_during_its_upload), Some(10));
+}
+
+async fn wait_until(mut holds: impl FnMut() -> bool) {
+    let wait = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_mins(10), wait).await.unwrap();
+}
+
+/// The keys of the next events, up to the first of `last`.
+async fn keys_until(reader: &mut Reader, last: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    while !keys.iter().any(|key| key == last) {
+        let batch = tokio::time::timeout(Duration::from_mins(2), reader.next()).await.unwrap().unwrap();
+        assert_eq!(batch.gap, None);
+        keys.extend(batch.events.into_iter().map(|event| event.change.key));
+    }
+    keys
+}
+
+/// Starts to replace the nodes 0 to 2 by 3 to 5. Once these have copied everything, it cuts all links between nodes, so that the
+/// change stays in its first phase. Returns those links.
+async fn hold_a_layout_change(world: &World) -> Vec<Link> {
+    let manager = world.front(0).unwrap().layout;
+    let replace = |staged: &mut StagedChanges, stamp| {
+        for zone in 0..3 {
+            staged.stage_role(world.id(zone), None, stamp);
+            staged.stage_role(world.id(zone + 3), Some(role(zone, 1 << 40)), stamp);
+        }
+    };
+    manager.stage(replace).await.unwrap();
+    manager.apply(2).await.unwrap();
+    wait_until(|| (3..6).all(|host| world.node(host).unwrap().control.layout_store.synced() == 2)).await;
+    let links: Vec<Link> = (0..6).flat_map(|a| (0..6).map(move |b| (a, b))).filter(|(a, b)| a != b).collect();
+    world.network.cut(&links);
+    links
+}
+
+/// A reader seals a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
+/// behind that date writes. Returns the keys that the reader gets afterwards.
+async fn sealed_during_a_layout_change(site: Site) -> Vec<String> {
+    let (world, front) = (&site.world, site.world.front(0).unwrap());
+    let phase = || front.membership.cluster().layout().phase;
+    let bucket = front.gateway.control.resolve(BUCKET).await.unwrap();
+    let shard = Shard { bucket: bucket.id(), index: 0 };
+    let mut reader = front.gateway.feed.reader(shard, front.gateway.feed.open(shard).await.unwrap());
+    let links = hold_a_layout_change(world).await;
+    assert!(site.put("t", 0, "ahead", 1, 0).await);
+    keys_until(&mut reader, "ahead").await;
+    assert_eq!(phase(), Phase::Introduced);
+    world.network.heal(&links);
+    wait_until(|| phase() == Phase::Stable).await;
+    tokio::time::sleep(5 * SECOND).await;
+    assert!(site.put("t", 1, "behind", 1, 0).await);
+    tokio::time::sleep(5 * SECOND).await;
+    assert!(site.put("t", 0, "last", 1, 0).await);
+    keys_until(&mut reader, "last").await
+}
+
+#[test]
+fn a_seal_must_reach_the_new_nodes_of_a_layout_change() {
+    let run = |bug| {
+        let change = |knobs: &mut Knobs| {
+            knobs.storage.extend_from_within(..);
+            (knobs.partition_bits, knobs.domain.index_shards) = (1, 1);
+        };
+        let clocks = [Duration::from_hours(1), Duration::ZERO];
+        on_a_changed_cluster((bug, &clocks, true), change, sealed_during_a_layout_change)
+    };
+    assert_eq!(run(None), ["behind", "last"]);
+    assert_eq!(run(Some(Bug::SealOldSetOnly)), ["last"]);
 }
