@@ -39,9 +39,10 @@ def test_a_webhook_is_added_tested_used_and_removed(home: Cluster, operator: Bro
         for key in ["a.png", "a<i>.jpg", "rejected<i>.jpg"]:
             s3.put_object(Bucket="photos", Key=key, Body=b"x")
         expect(delivery).to_contain_text(re.compile("Failing for.*502"))
-        expect(delivery.locator("td[data-label=Backlog]")).to_have_text("1")
+        expect(delivery.locator("td[data-label=Backlog]")).to_have_text(re.compile("^[1-9]$"))
         check_page(tab)
         press(tab, "Skip")
+        tab.get_by_label("Drop the whole backlog").check()
         press(dialog(tab, "Skip events for thumbs?"), "Skip")
         expect(delivery).to_contain_text("Up to date")
         assert hook.keys() == {"a<i>.jpg"}

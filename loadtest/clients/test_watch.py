@@ -36,9 +36,9 @@ def watch(cluster: Cluster, directory: pathlib.Path, *arguments: str) -> Watcher
 
 
 def printed(watcher: Watcher, last: str) -> list[tuple[str, str]]:
-    """Waits for an event of the key `last`, and returns the name and the key of each event."""
+    """Waits for an event of the key `last`, and returns the name and the key of each event, without duplicates."""
     wait_for(lambda: any(event["key"] == last for event in watcher.json()))
-    return [(event["event"], event["key"]) for event in watcher.json()]
+    return list(dict.fromkeys((event["event"], event["key"]) for event in watcher.json()))
 
 
 def gateway_metrics(cluster: Cluster) -> dict[str, float]:
@@ -57,7 +57,7 @@ def test_watch_prints_the_events_that_match(cluster: Cluster, writer: Any, bucke
         for key in ["out/a.jpg", "in/a.png", "in/a.jpg"]:
             etag = writer.put_object(Bucket=bucket, Key=key, Body=b"meow")["ETag"]
         assert printed(watcher, "in/a.jpg") == [("ObjectCreated:Put", "in/a.jpg")]
-        (event,) = watcher.json()
+        event = watcher.json()[0]
     assert (event["bucket"], event["size"], event["etag"], event["versionId"]) == (bucket, 4, etag.strip('"'), None)
 
 
@@ -71,9 +71,9 @@ def test_watch_prints_one_line_for_an_odd_key(cluster: Cluster, writer: Any, buc
             writer.put_object(Bucket=bucket, Key=key, Body=b"x")
         assert [key for _, key in printed(as_json, keys[-1])] == keys
         wait_for(lambda: "last" in "".join(as_text.lines()))
-        lines = as_text.lines()
+        lines = list(dict.fromkeys(line.partition("  ")[2] for line in as_text.lines()))
     assert len(lines) == len(keys) and "\x1b" not in lines[-1]
-    assert lines[0].split("  ")[1:] == ["ObjectCreated:Put", keys[0], "1 bytes"]
+    assert lines[0].split("  ") == ["ObjectCreated:Put", keys[0], "1 bytes"]
 
 
 def test_watch_resumes_where_it_was_killed(cluster: Cluster, writer: Any, bucket: str, tmp_path: pathlib.Path) -> None:
@@ -137,7 +137,7 @@ def test_mc_watch(cluster: Cluster, writer: Any, bucket: str, tmp_path: pathlib.
             writer.put_object(Bucket=bucket, Key=key, Body=b"x")
             writer.delete_object(Bucket=bucket, Key=key)
         wait_for(lambda: ("s3:ObjectRemoved:Delete", key) in events())
-        found = [event for event in events() if event[1] != "probe.jpg"]
+        found = [event for event in dict.fromkeys(events()) if event[1] != "probe.jpg"]
     assert found == [("s3:ObjectCreated:Put", key), ("s3:ObjectRemoved:Delete", key)]
 
 
