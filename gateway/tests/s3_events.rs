@@ -85,7 +85,7 @@ async fn listeners_get_the_events_that_they_select() {
 
     let record = images.record().await;
     assert_eq!(record["eventName"], "s3:ObjectCreated:Put");
-    assert_eq!(record["s3"]["object"]["key"], "in/a+b.jpg");
+    assert_eq!(record["s3"]["object"]["key"], "in/a b.jpg");
     assert_eq!(record["s3"]["object"]["size"], 3);
     assert_eq!(record["userIdentity"]["principalId"], c.key.as_str());
     assert_eq!(record["requestParameters"]["sourceIPAddress"], "127.0.0.1");

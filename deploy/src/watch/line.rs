@@ -2,7 +2,6 @@
 
 use crate::ctl::table::shown;
 use anyhow::Context as _;
-use hayloft_common::percent;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -43,7 +42,7 @@ struct Entity {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Object {
-    /// URL-encoded.
+    /// Not URL-encoded, unlike in a webhook's record.
     key: String,
     size: Option<u64>,
     e_tag: Option<String>,
@@ -56,26 +55,22 @@ impl Record {
         self.event_name.strip_prefix("s3:").unwrap_or(&self.event_name)
     }
 
-    fn key(&self) -> anyhow::Result<String> {
-        percent::decode(&self.s3.object.key, true).context("an event has a key that is not URL-encoded")
-    }
-
     /// One line that is safe to print on a terminal.
-    pub(super) fn text(&self) -> anyhow::Result<String> {
+    pub(super) fn text(&self) -> String {
         let object = &self.s3.object;
-        let mut fields = vec![self.event_time.clone(), self.name().to_owned(), self.key()?];
+        let mut fields = vec![self.event_time.clone(), self.name().to_owned(), object.key.clone()];
         fields.extend(object.size.map(|size| format!("{size} bytes")));
         fields.extend(object.version_id.as_ref().map(|version| format!("version {version}")));
-        Ok(shown(&fields.join("  ")).into_owned())
+        shown(&fields.join("  ")).into_owned()
     }
 
-    pub(super) fn json(&self, bucket: &str) -> anyhow::Result<String> {
+    pub(super) fn json(&self, bucket: &str) -> String {
         let object = &self.s3.object;
         let value = json!({
-            "time": self.event_time, "event": self.name(), "bucket": bucket, "key": self.key()?, "size": object.size,
+            "time": self.event_time, "event": self.name(), "bucket": bucket, "key": object.key, "size": object.size,
             "etag": object.e_tag, "versionId": object.version_id, "sequencer": object.sequencer,
         });
-        Ok(value.to_string())
+        value.to_string()
     }
 }
 
@@ -110,12 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_decoded_and_cannot_control_the_terminal() {
-        let object = json!({"key": "a+b%2B%0A%1B%5B2J", "size": 3, "eTag": "e", "sequencer": "01"});
+    fn a_key_cannot_control_the_terminal() {
+        let object = json!({"key": "a b+\n\u{1b}[2J", "size": 3, "eTag": "e", "sequencer": "01"});
         let record = json!({"eventName": "s3:ObjectCreated:Put", "eventTime": "T", "s3": {"object": object}});
         let record: Record = serde_json::from_value(record).unwrap();
-        assert_eq!(record.text().unwrap(), r"T  ObjectCreated:Put  a b+\n\u{1b}[2J  3 bytes");
-        let printed: serde_json::Value = serde_json::from_str(&record.json("b").unwrap()).unwrap();
+        assert_eq!(record.text(), r"T  ObjectCreated:Put  a b+\n\u{1b}[2J  3 bytes");
+        let printed: serde_json::Value = serde_json::from_str(&record.json("b")).unwrap();
         assert_eq!((&printed["key"], &printed["etag"]), (&json!("a b+\n\u{1b}[2J"), &json!("e")));
     }
 

@@ -206,7 +206,7 @@ impl Watcher<'_> {
         let bucket = &self.options.location.0;
         let mut text = String::new();
         for record in events.iter().flat_map(|line| &line.records) {
-            text += &if self.as_json { record.json(bucket)? } else { record.text()? };
+            text += &if self.as_json { record.json(bucket) } else { record.text() };
             text.push('\n');
         }
         let mut stdout = io::stdout().lock();

@@ -168,6 +168,13 @@ pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
     Message { event_name: GAP, key: source.bucket.to_owned(), records: [record] }
 }
 
+/// As [`event`], but with the key not encoded. MinIO's listen call sends it so, and `mc` does not decode it.
+pub fn listen_event(source: &Source<'_>, name: EventName, listened: &Event) -> Message {
+    let mut message = event(source, name, listened);
+    message.records[0].s3.object.key.clone_from(&listened.change.key);
+    message
+}
+
 impl Message {
     /// One line for people. Control characters in the key are replaced, so that a key cannot forge further lines.
     pub fn text(&self) -> String {

@@ -205,7 +205,7 @@ impl Listener {
         };
         write(batch.gap.map(|gap| record::gap(&source, &gap, cx.config.polls.env.wall_millis())), 0)?;
         for (index, event) in batch.events.iter().enumerate() {
-            write(EventName::of(event).map(|name| record::event(&source, name, event)), index + 1)?;
+            write(EventName::of(event).map(|name| record::listen_event(&source, name, event)), index + 1)?;
         }
         Ok(text)
     }
