@@ -1,10 +1,11 @@
 //! `hayloft bucket`: buckets, their names, and who may use them.
 
 use super::bucket_text::{report, show_list};
-use super::feed::{self, FeedOptions, NotifyOptions, ReplicateOptions};
+use super::feed::{self, FeedOptions, NotifyOptions};
 use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
 use super::origin::{self, ExportOptions, OriginCommand};
 use super::protect::{self, RestoreOptions};
+use super::replicate::{self, ReplicateOptions};
 use super::report::{Report, warn};
 use super::setting::{self, Switch, VersioningOptions, WebsiteOptions};
 use super::snapshot::{self, SnapshotOptions};
@@ -233,7 +234,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
         BucketCommand::Origin(command) => origin::run(client, command).await,
         BucketCommand::Export(options) => origin::export(client, options).await,
         BucketCommand::Notify(options) => feed::notify(client, options).await,
-        BucketCommand::Replicate(options) => feed::replicate(client, options).await,
+        BucketCommand::Replicate(options) => replicate::run(client, options).await,
         BucketCommand::Feed(options) => feed::feed(client, options).await,
         BucketCommand::Verify(options) => origin::verify_replica(client, options).await,
         BucketCommand::Create { name, protect } => create(client, name, *protect).await,

@@ -1,4 +1,4 @@
-//! `hayloft bucket notify`, `replicate` and `feed`, and the lag of subscribers as text.
+//! `hayloft bucket notify` and `feed`, and the lag of subscribers as text.
 
 use super::bucket_text::{deliveries, stored};
 use super::find::{find_bucket, find_exact_bucket};
@@ -9,12 +9,11 @@ use super::table::{Table, shown};
 use crate::client::{Client, read};
 use clap::Args;
 use hayloft_common::config::size::human_duration;
-use hayloft_common::schema::setting::{EventSet, Notification, Replication, Setting};
+use hayloft_common::schema::setting::{EventSet, Notification, Setting};
 use hayloft_proto::admin::{
     BucketFeed, Endpoint, FeedSubscriber, ReplicationProgress, SubscriberKind, UpdateBucketFeed,
 };
 use serde_json::{Value, json};
-use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Subscribers that `hayloft status` lists.
@@ -45,24 +44,6 @@ pub struct NotifyOptions {
 }
 
 #[derive(Args, Debug)]
-pub struct ReplicateOptions {
-    /// Name or id of the bucket
-    bucket: String,
-    /// An S3 target, and an existing bucket in that store
-    #[arg(long, value_name = "TARGET/REMOTE_BUCKET", value_parser = destination, required_unless_present = "off")]
-    to: Option<(String, String)>,
-    /// Only keys with this prefix
-    #[arg(long)]
-    prefix: Option<String>,
-    /// Also delete there what is deleted here
-    #[arg(long)]
-    deletes: bool,
-    /// Stop the replication. The objects in the other store are kept
-    #[arg(long, conflicts_with_all = ["to", "prefix", "deletes"])]
-    off: bool,
-}
-
-#[derive(Args, Debug)]
 pub struct FeedOptions {
     /// Name or id of the bucket; without it, all buckets that have subscribers are listed
     bucket: Option<String>,
@@ -86,13 +67,6 @@ fn event_name(text: &str) -> Result<String, String> {
             "use {}, or a name such as s3:ObjectCreated:Copy",
             EventSet::WORDS.map(|(word, _)| word).join(", ")
         )),
-    }
-}
-
-fn destination(text: &str) -> Result<(String, String), String> {
-    match text.trim_end_matches('/').split('/').collect::<Vec<_>>()[..] {
-        [target, bucket] if !target.is_empty() => Ok((target.to_owned(), bucket.to_owned())),
-        _ => Err("write TARGET/REMOTE_BUCKET, such as offsite/photos-copy; `hayloft target list` shows the targets".into()),
     }
 }
 
@@ -120,24 +94,6 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
     let (json, after) = setting::put(client, &bucket, Notification::NAME, value).await?;
     let [notifications, _] = deliveries(&after);
     Ok(Report::new(json, fields(&[notifications])))
-}
-
-pub(super) async fn replicate(client: &Client, options: &ReplicateOptions) -> anyhow::Result<Report> {
-    let (_, bucket) = find_exact_bucket(client, &options.bucket).await?;
-    let prefix = options.prefix.as_deref().unwrap_or_default();
-    let setting =
-        options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
-    let (json, after) = setting::put(client, &bucket, Replication::NAME, json!(setting)).await?;
-    let [_, replication] = deliveries(&after);
-    let mut text = fields(&[replication]);
-    if !options.off {
-        let _ = writeln!(
-            text,
-            "Existing objects are copied too. Follow the progress with `hayloft bucket feed {}`.",
-            options.bucket
-        );
-    }
-    Ok(Report::new(json, text))
 }
 
 pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Result<Report> {
@@ -297,14 +253,10 @@ mod tests {
     }
 
     #[test]
-    fn events_and_destinations_are_checked_before_any_request() {
+    fn events_are_checked_before_any_request() {
         assert_eq!(event_name(" put").unwrap(), "s3:ObjectCreated:*");
         assert!(event_name("s3:ObjectCreated:Copy").is_ok());
         assert!(event_name("get").unwrap_err().starts_with("use put, delete"));
         assert!(event_name("s3:ObjectAccessed:*").is_err());
-        assert_eq!(destination("offsite/copy/").unwrap(), ("offsite".into(), "copy".into()));
-        for wrong in ["offsite", "offsite/", "/copy", "offsite/copy/prefix", "https://a.example/copy"] {
-            assert!(destination(wrong).is_err(), "{wrong}");
-        }
     }
 }

@@ -21,6 +21,7 @@ mod operate;
 mod origin;
 mod progress;
 mod protect;
+mod replicate;
 mod report;
 mod setting;
 mod signer;
