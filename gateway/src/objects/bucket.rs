@@ -20,18 +20,10 @@ impl Objects {
     pub async fn delete_bucket(&self, bucket: &Bucket) -> Result<(), DomainError> {
         let row = self.control.bucket_row(bucket.id()).await?;
         let bucket = Bucket { name: bucket.name.clone(), row };
-        let is_empty = match self.control.versioning_mode(bucket.id()).await? {
-            VersioningMode::Unversioned => {
-                let page = self.list(&bucket, ListRequest { max: 1, ..ListRequest::default() });
-                page.await?.entries.is_empty()
-            }
-            VersioningMode::Enabled | VersioningMode::Suspended => {
-                let page = self.list_versions(&bucket, ListVersions { max: 1, ..ListVersions::default() });
-                page.await?.entries.is_empty()
-            }
-        };
-        if !is_empty || self.has_items(&bucket).await? {
-            return Err(DomainError::BucketNotEmpty { name: bucket.name });
+        self.check_empty(&bucket).await?;
+        // The wait can take seconds, in which clients may write again.
+        if self.control.drain_feed(&bucket.row).await? {
+            self.check_empty(&bucket).await?;
         }
         let bucket = Arc::new(bucket);
         self.abort_older(&bucket, u64::MAX).await?;
@@ -40,6 +32,23 @@ impl Objects {
         self.control.remove_bucket(&bucket.row).await?;
         // Abort the uploads that were created in the meantime.
         self.abort_older(&bucket, u64::MAX).await?;
+        Ok(())
+    }
+
+    async fn check_empty(&self, bucket: &Bucket) -> Result<(), DomainError> {
+        let is_empty = match self.control.versioning_mode(bucket.id()).await? {
+            VersioningMode::Unversioned => {
+                let page = self.list(bucket, ListRequest { max: 1, ..ListRequest::default() });
+                page.await?.entries.is_empty()
+            }
+            VersioningMode::Enabled | VersioningMode::Suspended => {
+                let page = self.list_versions(bucket, ListVersions { max: 1, ..ListVersions::default() });
+                page.await?.entries.is_empty()
+            }
+        };
+        if !is_empty || self.has_items(bucket).await? {
+            return Err(DomainError::BucketNotEmpty { name: bucket.name.clone() });
+        }
         Ok(())
     }
 
