@@ -13,9 +13,10 @@ use std::time::Duration;
 
 /// The final writes of each round write this key, so its waiter has waited through all faults before.
 const PROBE: &str = "probe/small";
-/// How soon a waiter notices a write: on a converged cluster, and while faults leave a healthy quorum.
+/// How soon a waiter notices a write: on a converged cluster, and while faults leave a healthy quorum. Both are
+/// shorter than the 30 s after which a watch wakes without a change.
 const AT_REST: Duration = Duration::from_secs(5);
-const WITH_QUORUM: Duration = Duration::from_secs(30);
+const WITH_QUORUM: Duration = Duration::from_secs(20);
 
 pub(super) struct Waiter {
     shared: Arc<Shared>,

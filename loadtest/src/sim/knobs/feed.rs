@@ -10,7 +10,7 @@ use std::time::Duration;
 const SHARE: f64 = 0.3;
 
 impl Knobs {
-    /// It has a random stream of its own, so that it changes no other knob of a seed.
+    /// It has a random stream of its own, so that it changes nothing in the seeds without a feed.
     pub(super) fn draw_feed(&mut self, options: &Options) {
         use Trimming::{Beyond, Never, ReadEvents};
         let random = &mut rng(options.seed, "feed");
@@ -26,6 +26,10 @@ impl Knobs {
             has_webhook: random.random_bool(0.35),
             has_replication: random.random_bool(0.35),
         };
+        // Each shard has its own readers and leases, which are most of what an idle feed costs.
+        if random.random_bool(0.8) {
+            self.domain.index_shards = self.domain.index_shards.min(2);
+        }
         match options.bug {
             Some(Bug::SealNotDurable) => self.mix.add(Kind::PowerCut, 100),
             Some(Bug::CursorBeforeDelivery) => self.mix.add(Kind::CrashGateway, 100),
@@ -48,12 +52,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_seeds_have_a_feed_and_it_changes_no_other_knob() {
+    fn some_seeds_have_a_feed_and_it_changes_only_the_number_of_shards() {
         let mut feeds = 0;
         for seed in 0..200 {
             let mut knobs = Knobs::draw(&Options { seed, ..Options::default() });
-            feeds += usize::from(knobs.feed.take().is_some());
             let without = Knobs::draw(&Options { seed, feed: Some(false), ..Options::default() });
+            if knobs.feed.take().is_some() {
+                feeds += 1;
+                knobs.domain.index_shards = without.domain.index_shards;
+            }
             assert_eq!(format!("{knobs:?}"), format!("{without:?}"));
         }
         assert!((30..90).contains(&feeds), "{feeds}");
