@@ -180,8 +180,13 @@ function replicationCard(bucket) {
   );
 }
 
+/** @param {Api.FeedEvent} event */
+function eventText({ name, key, time }) {
+  return `${name.replace(/^s3:/, "")} "${key}" at ${time}`;
+}
+
 /** @param {Api.FeedSubscriber} subscriber */
-function stateCell({ failingSecs, lastError, lostEvents, backlog, replication }) {
+function stateCell({ failingSecs, failingEvent, lastError, lostEvents, backlog, replication }) {
   const state =
     typeof failingSecs === "number"
       ? badge(`Failing for ${duration(failingSecs)}`, "bad")
@@ -196,6 +201,7 @@ function stateCell({ failingSecs, lastError, lostEvents, backlog, replication })
   return [
     h("span", { class: "chips" }, state, lostEvents && badge("Events were dropped", "bad"), failed),
     ...[lastError, ...(replication?.failures ?? [])].map((error) => error && h("small", {}, error)),
+    failingEvent && h("small", {}, `Failing event: ${eventText(failingEvent)}`),
     replication?.comparedAt && h("small", {}, "Last compared in full: ", moment(replication.comparedAt)),
   ];
 }
@@ -204,18 +210,19 @@ function stateCell({ failingSecs, lastError, lostEvents, backlog, replication })
  * @param {Bucket} bucket
  * @param {Api.FeedSubscriber} subscriber
  */
-function skipButton({ info, session }, { kind, target, failingSecs }) {
+function skipButton({ info, session }, { kind, target, failingSecs, failingEvent }) {
+  const named = failingEvent ? ` It is ${eventText(failingEvent)}.` : "";
   const question = {
     title: `Skip events for ${target}?`,
-    text: "The oldest waiting event is dropped, and is never sent to this webhook.",
+    text: `The oldest waiting event is dropped, and is never sent to this webhook.${named}`,
     fields: [{ name: "all", label: "Drop the whole backlog", type: "checkbox" }],
     action: "Skip",
     kind: "danger",
   };
   const skip = () =>
     ask(question, async ({ all }) => {
-      const { skipped } = await act("SkipFeedEvents", { bucketId: info.id, target, all: Boolean(all) });
-      say(`${count(skipped, "event")} skipped.`);
+      const { skipped, event } = await act("SkipFeedEvents", { bucketId: info.id, target, all: Boolean(all) });
+      say(`${count(skipped, "event")} skipped.${event ? ` The oldest was ${eventText(event)}.` : ""}`);
     });
   const isStuck = kind === "notification" && typeof failingSecs === "number";
   return isStuck && mayCall(session, "SkipFeedEvents") && button("Skip", skip, "small");

@@ -277,6 +277,14 @@ def test_a_rejected_event_holds_up_only_its_key_until_it_is_skipped(
     wait_for(lambda: hook.keys() and len(hook.refused) > 1)
     assert hook.keys() == {"other"}
     wait_for(lambda: "400" in subscriber(cluster, bucket).get("lastError", ""))
+    wait_for(lambda: "failingEvent" in subscriber(cluster, bucket))
+    event = subscriber(cluster, bucket)["failingEvent"]
+    time = hook.refused[0].json()["Records"][0]["eventTime"]
+    assert (event["name"], event["key"], event["time"]) == ("s3:ObjectCreated:Put", "stuck", time)
+    named, skip = f'ObjectCreated:Put "stuck" at {time}', ["target", "skip", bucket, "--bucket", bucket]
+    assert named in text(cluster, "bucket", "feed", bucket)
+    assert named in refusal(cluster, *skip)
+    assert named in text(cluster, *skip, "--yes")
 
     def skip_until_empty() -> bool:
         """Only a failing event is skipped, so repeating this drops no other."""
@@ -325,6 +333,7 @@ def test_a_target_in_use_is_not_removed(cluster: Cluster, bucket: str, hook: Rec
     cluster.ctl("bucket", "notify", bucket, "--to", bucket)
     assert [user["name"] for user in cluster.ctl("target", "show", bucket)["usedBy"]] == [bucket]
     assert "deliveries from these buckets would stop" in refusal(cluster, "target", "remove", bucket, "--yes")
+    assert f"target update {bucket} --bucket dev" in refusal(cluster, "bucket", "notify", "dev", "--to", bucket)
     cluster.ctl("bucket", "notify", bucket, "--off")
     cluster.ctl("target", "remove", bucket, "--yes")
     assert bucket not in [target["name"] for target in cluster.ctl("target", "list")]

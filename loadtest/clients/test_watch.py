@@ -73,7 +73,7 @@ def test_watch_prints_one_line_for_an_odd_key(cluster: Cluster, writer: Any, buc
         wait_for(lambda: "last" in "".join(as_text.lines()))
         lines = list(dict.fromkeys(line.partition("  ")[2] for line in as_text.lines()))
     assert len(lines) == len(keys) and "\x1b" not in lines[-1]
-    assert lines[0].split("  ") == ["ObjectCreated:Put", keys[0], "1 bytes"]
+    assert lines[0].split("  ") == ["ObjectCreated:Put", keys[0], "1 byte"]
 
 
 def test_watch_resumes_where_it_was_killed(cluster: Cluster, writer: Any, bucket: str, tmp_path: pathlib.Path) -> None:
@@ -112,12 +112,15 @@ def test_watch_misses_nothing_while_its_gateway_is_down(
 def test_watch_says_why_it_cannot_start(cluster: Cluster, bucket: str, tmp_path: pathlib.Path) -> None:
     notes = tmp_path / "notes"
     notes.write_text("not a position\n")
+    junk = tmp_path / "junk"
+    junk.write_text("junk\n")
     guest = Caller.with_rights(cluster, bucket, "write")
     as_guest = {"AWS_ACCESS_KEY_ID": guest.id, "AWS_SECRET_ACCESS_KEY": guest.secret}
     for arguments, variables, says in [
         (["no-such-bucket"], {}, "NoSuchBucket"),
         ([bucket], as_guest, "AccessDenied"),
         ([bucket, "--resume", str(notes)], {}, "does not contain a cursor"),
+        ([bucket, "--resume", str(junk)], {}, f"{junk} does not contain a position"),
     ]:
         command = [str(BIN / "hayloft"), "watch", *arguments]
         result = subprocess.run(command, env=cluster.env() | variables, capture_output=True, text=True, timeout=60)

@@ -6,6 +6,7 @@ use super::key::lifetime;
 use super::report::{Report, fields};
 use super::setting;
 use super::table::{Table, shown};
+use super::target::{event_text, explain_refusal};
 use crate::client::{Client, read};
 use clap::Args;
 use hayloft_common::config::size::human_duration;
@@ -47,12 +48,17 @@ pub struct NotifyOptions {
 pub struct FeedOptions {
     /// Name or id of the bucket; without it, all buckets that have subscribers are listed
     bucket: Option<String>,
-    /// Keep undelivered events for this time, such as 7d
-    #[arg(long, value_name = "TIME", value_parser = lifetime, requires = "bucket")]
+    /// Keep undelivered events for this time, such as 7d: from 1 minute to 366 days
+    #[arg(long, value_name = "TIME", value_parser = keep_time, requires = "bucket")]
     keep: Option<Duration>,
-    /// Keep at most this many undelivered events
+    /// Keep at most this many undelivered events in each index shard: from 100 to a billion
     #[arg(long, value_name = "NUMBER", requires = "bucket")]
     max_events: Option<u64>,
+}
+
+fn keep_time(text: &str) -> Result<Duration, &'static str> {
+    // The gateway checks the range.
+    lifetime(text).ok().ok_or("give a time between 1 minute and 366 days, such as 7d")
 }
 
 /// S3's name for a word of the command line, or for itself.
@@ -91,9 +97,21 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
         }
     }
     let value = if setting.is_empty() { Value::Null } else { json!(setting) };
-    let (json, after) = setting::put(client, &bucket, Notification::NAME, value).await?;
+    let result = setting::put(client, &bucket, Notification::NAME, value).await;
+    if result.is_err()
+        && !options.off
+        && let Some(target) = &options.to
+        && let Some(reason) = explain_refusal(client, target, &options.bucket, bucket.id).await
+    {
+        return Err(reason);
+    }
+    let (json, after) = result?;
     let [notifications, _] = deliveries(&after);
-    Ok(Report::new(json, fields(&[notifications])))
+    let mut text = fields(&[notifications]);
+    if options.prefix.iter().chain(&options.suffix).any(|filter| filter.contains('*')) {
+        text += "Warning: filters have no wildcards, so * matches only an asterisk. For JPEG files, write --suffix .jpg\n";
+    }
+    Ok(Report::new(json, text))
 }
 
 pub(super) async fn feed(client: &Client, options: &FeedOptions) -> anyhow::Result<Report> {
@@ -194,6 +212,8 @@ fn show(feed: &BucketFeed) -> String {
                 .as_ref()
                 .map(|error| ("Last error", format!("{}: {error}", subscriber.target))),
         );
+        let event = subscriber.failing_event.as_ref().map(event_text);
+        pairs.extend(event.map(|event| ("Failing event", format!("{}: {event}", subscriber.target))));
         pairs.extend(subscriber.replication.iter().flat_map(replication_fields));
     }
     format!("{text}\n{}", fields(&pairs))
@@ -205,6 +225,8 @@ fn replication_fields(replication: &ReplicationProgress) -> Vec<(&'static str, S
     pairs.extend(replication.compared_objects.map(|count| ("Objects compared so far", count.to_string())));
     let skipped = replication.skipped_versions;
     pairs.extend((skipped > 0).then(|| ("Old versions not sent", skipped.to_string())));
+    let encrypted = replication.skipped_encrypted;
+    pairs.extend((encrypted > 0).then(|| ("SSE-C objects skipped", encrypted.to_string())));
     let extra = replication.extra_objects;
     pairs.extend(
         (extra > 0).then(|| {
@@ -225,7 +247,8 @@ mod tests {
                 {"kind": "replication", "target": "offsite", "backlog": 0, "backlogCapped": false, "lostEvents": false,
                  "replication": {"remoteBucket": "copy", "comparing": false, "failedObjects": 0, "skippedVersions": 0, "extraObjects": 0}},
                 {"kind": "notification", "target": "thumbs", "backlog": 500, "backlogCapped": true, "lostEvents": false,
-                 "oldestSecs": 10_800, "failingSecs": 600, "lastError": "502\u{1b}"},
+                 "oldestSecs": 10_800, "failingSecs": 600, "lastError": "502\u{1b}",
+                 "failingEvent": {"name": "s3:ObjectCreated:Put", "key": "a\nb", "time": "T"}},
             ],
         }))
         .unwrap()
@@ -239,6 +262,7 @@ mod tests {
             lines[1].contains("thumbs") && lines[1].ends_with("500+     3 h  FAILING for 10 min"),
             "{text}"
         );
+        assert!(text.contains("thumbs: ObjectCreated:Put \"a\\nb\" at T\n"), "{text}");
         assert!(lines[2].contains("offsite/copy") && lines[2].ends_with("first copy not complete"), "{text}");
         assert!(
             text.contains("kept for 7 days, at most 1000") && text.contains("thumbs: 502\\u{1b}\n"),

@@ -133,12 +133,8 @@ pub(super) fn find_node(
 }
 
 /// Adds where to look, if nothing was found.
-fn with_advice(error: ClientError, kind: &str, text: &str) -> anyhow::Error {
-    if error.is_not_found() {
-        anyhow::Error::from(error).context(format!("cannot find {kind} `{text}`: see `hayloft {kind} list`"))
-    } else {
-        error.into()
-    }
+fn with_advice(error: ClientError, kind: &str) -> anyhow::Error {
+    if error.is_not_found() { anyhow::anyhow!("{error}: see `hayloft {kind} list`") } else { error.into() }
 }
 
 /// The key that `pattern` (an id, a name, or a part of one) means. `more`: further query parameters.
@@ -149,7 +145,7 @@ pub(super) async fn find_key(
 ) -> anyhow::Result<(Value, KeyInfo)> {
     let endpoint = Endpoint::GetKeyInfo;
     let found = client.get(endpoint, &[&[("search", pattern)], more].concat()).await;
-    let value = found.map_err(|error| with_advice(error, "key", pattern))?;
+    let value = found.map_err(|error| with_advice(error, "key"))?;
     let key = read(endpoint, &value)?;
     Ok((value, key))
 }
@@ -188,7 +184,7 @@ async fn search_bucket(client: &Client, name: &str, access: &str) -> anyhow::Res
         }
         other => other,
     }
-    .map_err(|error| with_advice(error, "bucket", name))?;
+    .map_err(|error| with_advice(error, "bucket"))?;
     let bucket = read(endpoint, &value)?;
     Ok((value, bucket))
 }

@@ -11,8 +11,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use hayloft_common::config::{SecretError, read_secret_file};
 use hayloft_common::id::BucketId;
 use hayloft_proto::admin::{
-    Endpoint, SkipFeedEvents, SkippedEvents, TargetBucket, TargetInfo, TargetKind, TargetSettings,
-    TargetTest, TestTarget, WebhookFormat,
+    BucketFeed, Endpoint, FeedEvent, SkipFeedEvents, SkippedEvents, TargetBucket, TargetInfo, TargetKind,
+    TargetSettings, TargetTest, TestTarget, WebhookFormat,
 };
 use serde_json::{Value, json};
 use std::io::ErrorKind;
@@ -39,7 +39,7 @@ pub enum TargetCommand {
         #[command(flatten)]
         options: Box<Options>,
     },
-    /// Change a target; what is not given stays unchanged
+    /// Change a target; what is not given stays unchanged, but a new host needs the token or secret again
     Update {
         /// Name of the target
         name: String,
@@ -160,6 +160,12 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
         Err(SecretError::Read { source, .. }) if source.kind() == ErrorKind::InvalidData => {
             document::read(&format!("@{}", path.display()))?.trim().to_owned()
         }
+        // Its own text already has the cause, which would be printed again as its source.
+        Err(error @ SecretError::Read { .. }) => anyhow::bail!("{error}"),
+        Err(SecretError::WorldReadable { mode, .. }) => anyhow::bail!(
+            "{0} holds a secret but other users of this machine can read it (mode {mode:04o}): run `chmod 600 {0}`",
+            path.display()
+        ),
         result => result?,
     };
     anyhow::ensure!(
@@ -174,6 +180,11 @@ impl Options {
     /// All settings but the list of buckets.
     fn settings(&self) -> anyhow::Result<TargetSettings> {
         let secret = |file: &Option<PathBuf>| file.as_deref().map(read_secret).transpose();
+        anyhow::ensure!(
+            (self.webhook.is_none() && self.webhook_file.is_none())
+                || (self.key.is_none() && self.secret_file.is_none()),
+            "--key and --secret-file are for S3 stores. Give a webhook's token with --token-file"
+        );
         let needs_secret = self.url.is_some() || self.key.is_some();
         let variable = std::env::var(SECRET_VARIABLE).ok().map(|text| text.trim().to_owned());
         let secret_access_key =
@@ -245,7 +256,7 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             Ok(Report::new(json, format!("Target {name} removed.\n")))
         }
         TargetCommand::Test { name, remote_bucket } => {
-            let body = TestTarget { remote_bucket: remote_bucket.clone() };
+            let body = TestTarget { remote_bucket: remote_bucket.clone(), source_bucket_id: None };
             let json = client.without_timeout().post(Endpoint::TestTarget, &[("name", name)], &body).await?;
             let TargetTest { success, message } = read(Endpoint::TestTarget, &json)?;
             let message = shown(&message).into_owned();
@@ -256,17 +267,65 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             })
         }
         TargetCommand::Skip { name, bucket, all, yes } => {
-            let (_, info) = find_exact_bucket(client, bucket).await?;
-            let which = if *all { "all waiting notifications" } else { "the oldest failing notification" };
-            confirm(*yes, &format!("drop {which} of bucket {bucket} for the target {}", shown(name)))?;
-            let body = SkipFeedEvents { bucket_id: info.id, target: name.clone(), all: *all };
-            let json = client.without_timeout().post(Endpoint::SkipFeedEvents, &[], &body).await?;
-            let text = match read::<SkippedEvents>(Endpoint::SkipFeedEvents, &json)?.skipped {
-                0 => "There was nothing to skip.\n".to_owned(),
-                count => format!("Events skipped: {count}.\n"),
-            };
-            Ok(Report::new(json, text))
+            let bucket_id = find_exact_bucket(client, bucket).await?.1.id;
+            let request = SkipFeedEvents { bucket_id, target: name.clone(), all: *all };
+            if !yes {
+                confirm(false, &describe_skip(client, bucket, &request).await?)?;
+            }
+            let json = client.without_timeout().post(Endpoint::SkipFeedEvents, &[], &request).await?;
+            let skipped = read(Endpoint::SkipFeedEvents, &json)?;
+            Ok(Report::new(json, show_skipped(&skipped)))
         }
+    }
+}
+
+/// Not escaped for a terminal yet.
+pub(super) fn event_text(event: &FeedEvent) -> String {
+    format!("{} \"{}\" at {}", event.name.trim_start_matches("s3:"), event.key, event.time)
+}
+
+/// What the request would drop.
+async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) -> anyhow::Result<String> {
+    let json = client.get(Endpoint::GetBucketFeed, &[("id", &request.bucket_id.to_string())]).await?;
+    let feed: BucketFeed = read(Endpoint::GetBucketFeed, &json)?;
+    let of_target = feed.subscribers.into_iter().find(|one| one.target == request.target);
+    let which = match (request.all, of_target.and_then(|one| one.failing_event)) {
+        (true, Some(event)) => format!("all waiting notifications (the oldest is {})", event_text(&event)),
+        (true, None) => "all waiting notifications".into(),
+        (false, Some(event)) => format!("the notification {}", event_text(&event)),
+        (false, None) => "the oldest failing notification".into(),
+    };
+    Ok(shown(&format!("drop {which} of bucket {bucket} for the target {}", request.target)).into_owned())
+}
+
+fn show_skipped(skipped: &SkippedEvents) -> String {
+    let text = match (skipped.skipped, skipped.event.as_ref().map(event_text)) {
+        (0, _) => "There was nothing to skip.".into(),
+        (1, Some(event)) => format!("Skipped {event}."),
+        (count, Some(event)) => format!("Events skipped: {count}. The oldest was {event}."),
+        (count, None) => format!("Events skipped: {count}."),
+    };
+    format!("{}\n", shown(&text))
+}
+
+/// Why a bucket cannot use a target. The gateway's refusal does not say, because bucket owners must not learn the targets' names.
+pub(super) async fn explain_refusal(
+    client: &Client,
+    name: &str,
+    bucket: &str,
+    id: BucketId,
+) -> Option<anyhow::Error> {
+    match client.get(Endpoint::GetTargetInfo, &[("name", name)]).await {
+        Ok(json) => {
+            let target: TargetInfo = read(Endpoint::GetTargetInfo, &json).ok()?;
+            let is_allowed = target.all_buckets || target.buckets.iter().any(|allowed| allowed.id == id);
+            (!is_allowed).then(|| {
+                anyhow::anyhow!(
+                    "bucket {bucket} may not use the target {name}: allow it with `hayloft target update {name} --bucket {bucket}`"
+                )
+            })
+        }
+        Err(error) => error.is_not_found().then(|| error.into()),
     }
 }
 
@@ -418,6 +477,20 @@ mod tests {
         for bytes in [&b"\n"[..], b"id\nsecret\n", b"\xe9\xe9\xe9"] {
             assert!(read(bytes, 0o600).is_err(), "{bytes:?}");
         }
+    }
+
+    #[test]
+    fn a_skipped_event_is_named_and_its_key_escaped() {
+        let event = json!({"name": "s3:ObjectCreated:Put", "key": "a b\n", "time": "T"});
+        let text = |json| show_skipped(&serde_json::from_value(json).unwrap());
+        assert_eq!(
+            text(json!({"skipped": 1, "event": event})),
+            "Skipped ObjectCreated:Put \"a b\\n\" at T.\n"
+        );
+        assert!(
+            text(json!({"skipped": 3, "event": event})).starts_with("Events skipped: 3. The oldest was Obj")
+        );
+        assert_eq!(text(json!({"skipped": 3})), "Events skipped: 3.\n");
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl Record {
     pub(super) fn text(&self) -> String {
         let object = &self.s3.object;
         let mut fields = vec![self.event_time.clone(), self.name().to_owned(), object.key.clone()];
-        fields.extend(object.size.map(|size| format!("{size} bytes")));
+        fields.extend(object.size.map(|size| format!("{size} byte{}", if size == 1 { "" } else { "s" })));
         fields.extend(object.version_id.as_ref().map(|version| format!("version {version}")));
         shown(&fields.join("  ")).into_owned()
     }

@@ -192,6 +192,16 @@ impl Watcher<'_> {
         if is_transient(head.status) {
             return Err(Interruption::Transient(why));
         }
+        if let Some(path) = &self.options.resume
+            && String::from_utf8_lossy(&document).contains("<ArgumentName>hayloft-after<")
+        {
+            return Err(anyhow!(
+                "cannot watch {}: {} does not contain a position in this bucket. Name another file, or delete it to start from now",
+                shown(bucket),
+                path.display()
+            )
+            .into());
+        }
         Err(anyhow!("cannot watch {}: {}", shown(bucket), shown(&why)).into())
     }
 

@@ -5,15 +5,25 @@ use super::health::{all_feeds, bucket_feed, feed_record};
 use super::{Admin, AdminError, Call};
 use crate::delivery::{self, Skip};
 use crate::domain::DomainError;
+use crate::http::date;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::BucketId;
+use hayloft_common::schema::feed::Event;
+use hayloft_common::schema::setting::EventName;
 use hayloft_common::schema::setting::number::FEED;
-use hayloft_proto::admin::{BucketFeed, SkipFeedEvents, SkippedEvents, UpdateBucketFeed};
+use hayloft_proto::admin::{
+    BucketFeed, FeedEvent, SkipFeedEvents, SkippedEvents, SubscriberKind, UpdateBucketFeed,
+};
 use std::ops::RangeInclusive;
 
 /// From a minute to a year.
 const KEEP_SECS: RangeInclusive<u64> = 60..=366 * 86_400;
 const MAX_EVENTS: RangeInclusive<u64> = 100..=1_000_000_000;
+
+fn shown_event(event: Event) -> Option<FeedEvent> {
+    let name = EventName::of(&event)?.as_str().to_owned();
+    Some(FeedEvent { name, key: event.change.key, time: date::iso(event.time_ms) })
+}
 
 impl Admin {
     pub(super) async fn list_feeds(&self) -> Result<Vec<BucketFeed>, DomainError> {
@@ -25,8 +35,20 @@ impl Admin {
         bucket_feed(&self.gateway, id, &targets, self.monitor.now_ms()).await
     }
 
+    async fn feed_with_failing_events(&self, id: BucketId) -> Result<BucketFeed, DomainError> {
+        let mut feed = self.feed_of(id).await?;
+        for one in &mut feed.subscribers {
+            if one.kind == SubscriberKind::Notification && one.failing_secs.is_some() {
+                let row = self.gateway.control.bucket_row(id).await?;
+                let event = delivery::failing_event(&self.gateway, &row, &one.target).await?;
+                one.failing_event = event.and_then(shown_event);
+            }
+        }
+        Ok(feed)
+    }
+
     pub(super) async fn feed_info(&self, call: &Call) -> Result<BucketFeed, AdminError> {
-        Ok(self.feed_of(bucket_id(call.need("id")?)?).await?)
+        Ok(self.feed_with_failing_events(bucket_id(call.need("id")?)?).await?)
     }
 
     pub(super) async fn update_feed(&self, call: &Call) -> Result<BucketFeed, AdminError> {
@@ -45,12 +67,13 @@ impl Admin {
         record.keep_seconds = keep_secs.or(record.keep_seconds);
         record.max_events = max_events.or(record.max_events);
         control.set_record(id, FEED, &record).await?;
-        Ok(self.feed_of(id).await?)
+        Ok(self.feed_with_failing_events(id).await?)
     }
 
     pub(super) async fn skip_events(&self, request: SkipFeedEvents) -> Result<SkippedEvents, DomainError> {
         let row = self.gateway.control.bucket_row(request.bucket_id).await?;
         let skip = if request.all { Skip::All } else { Skip::Oldest };
-        Ok(SkippedEvents { skipped: delivery::skip(&self.gateway, &row, &request.target, skip).await? })
+        let skipped = delivery::skip(&self.gateway, &row, &request.target, skip).await?;
+        Ok(SkippedEvents { skipped: skipped.count, event: skipped.event.and_then(shown_event) })
     }
 }

@@ -31,7 +31,7 @@ pub(super) use {
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::is_plain_name,
-    feeds::feed_problems,
+    feeds::{feed_problems, unrecovered},
     links::zone_links,
     next_steps::next_steps,
     problems::Problem,

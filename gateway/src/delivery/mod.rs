@@ -21,5 +21,5 @@ mod webhook;
 pub use crate::control::subscribers::{Subscriber, SubscriberKind};
 pub use manager::{Delivery, start};
 pub use options::Options;
-pub use state::{BACKLOG_LIMIT, Skip, SubscriberState, skip, subscriber_states};
+pub use state::{BACKLOG_LIMIT, Skip, Skipped, SubscriberState, failing_event, skip, subscriber_states};
 pub use webhook::{WebhookClient, WebhookError};

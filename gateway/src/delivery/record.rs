@@ -187,6 +187,7 @@ impl Message {
                     "Events of bucket {key} between {from} and {to} were dropped before they could be delivered."
                 )
             }
+            (None, Some(1)) => format!("{name} {key} (1 byte)"),
             (None, Some(size)) => format!("{name} {key} ({size} bytes)"),
             (None, None) => format!("{name} {key}"),
         }
@@ -226,6 +227,13 @@ mod tests {
         assert_eq!(record["s3"]["s3SchemaVersion"], "1.0");
         assert_eq!(record["eventTime"], "1970-01-01T00:00:01.500Z");
         assert_eq!(record["responseElements"]["x-amz-request-id"], "R1");
+    }
+
+    #[test]
+    fn a_listener_gets_the_literal_key() {
+        let put = sample(ChangeKind::Put, "a/b c+é%20.jpg");
+        let message = to_json(&listen_event(&source(Dialect::Minio), EventName::Put, &put));
+        assert_eq!(message["Records"][0]["s3"]["object"]["key"], "a/b c+é%20.jpg");
     }
 
     #[test]

@@ -131,6 +131,11 @@ fn tls_failure(error: &io::Error, advice: &str) -> String {
             // rustls has no text for some reasons, and prints their fields instead.
             let why = why.to_string();
             let why = why.split_once(" {").map_or(why.as_str(), |(name, _)| name);
+            let why =
+                match why.strip_prefix("Other(OtherError(").map_or(why, |name| name.trim_end_matches(')')) {
+                    "CaUsedAsEndEntity" => "it is a CA certificate, which a server cannot use as its own",
+                    why => why,
+                };
             format!("its certificate is not trusted ({why}). {advice}")
         }
         _ => error.to_string(),

@@ -347,6 +347,7 @@ pub const SUB_RESOURCES: &[&str] = &[
     "publicAccessBlock",
     "renameObject",
     "replication",
+    "replication-metrics",
     "requestPayment",
     "restore",
     "retention",

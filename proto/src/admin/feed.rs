@@ -46,10 +46,24 @@ pub struct FeedSubscriber {
     /// Why they fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
+    /// The oldest notification, if it is failing: the one that SkipFeedEvents drops. Only in the response for a single bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_event: Option<FeedEvent>,
     /// Events were dropped at the feed's limits before it had processed them.
     pub lost_events: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<ReplicationProgress>,
+}
+
+/// Identifies a notification.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FeedEvent {
+    /// Such as `s3:ObjectCreated:Put`.
+    pub name: String,
+    /// The object's key, not encoded.
+    pub key: String,
+    /// When it happened.
+    pub time: String,
 }
 
 /// The state of a bucket's replication.
@@ -71,6 +85,9 @@ pub struct ReplicationProgress {
     /// The keys of some of them, each with the reason. Left out of GetClusterHealth.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<String>,
+    /// Times that an SSE-C object was skipped since the last full comparison began. This is not a failure.
+    #[serde(default)]
+    pub skipped_encrypted: u64,
     /// Noncurrent versions that could not be sent.
     pub skipped_versions: u64,
     /// Objects that exist only in the other store, and are not deleted because they were there before.
@@ -99,8 +116,11 @@ pub struct SkipFeedEvents {
 }
 
 /// Response of SkipFeedEvents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SkippedEvents {
     /// A lower bound if the backlog was too long to count.
     pub skipped: u64,
+    /// The oldest event that was dropped, if it was failing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<FeedEvent>,
 }

@@ -35,7 +35,8 @@ pub(super) fn observation(
     let problems = health.problems.iter().zip(&health.advice).map(|(what, advice)| trouble(what, advice));
     let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
     let feeds = feeds.into_iter().flatten().map(|problem| trouble(&problem.what, &problem.advice));
-    Observation { troubles: outage.into_iter().chain(problems).chain(feeds).collect(), is_partial }
+    let troubles = outage.into_iter().chain(problems).chain(feeds).collect();
+    Observation { troubles, lingering: Vec::new(), is_partial }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -76,9 +77,16 @@ impl Message {
         } else {
             (Severity::Problem, "Hayloft needs attention")
         };
-        // While other trouble remains, it may only hide the old one: a node that is down reports no disks.
-        let ended = if severity == Severity::Resolved { "Resolved" } else { "No longer reported" };
-        let mut lines = vec![format!("{title}. {}", health.summary)];
+        let is_only_feeds = severity == Severity::Problem && health.status == HealthStatus::Healthy;
+        // Other trouble of the cluster may only hide the old one: a node that is down reports no disks.
+        let ended =
+            if severity == Severity::Resolved || is_only_feeds { "Resolved" } else { "No longer reported" };
+        let summary = if is_only_feeds {
+            "Notifications or replication have a problem. The cluster itself is healthy."
+        } else {
+            &health.summary
+        };
+        let mut lines = vec![format!("{title}. {summary}")];
         lines.extend(alert.began.iter().map(|trouble| format!("New: {} {}", trouble.what, trouble.advice)));
         lines.extend(alert.ended.iter().map(|trouble| format!("{ended}: {}", trouble.what)));
         lines.extend(alert.ongoing.iter().map(|trouble| format!("Ongoing: {}", trouble.what)));
@@ -178,6 +186,14 @@ mod tests {
         assert!(message.headers(WebhookFormat::Slack).is_empty());
         let over = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
         assert!(over.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", over.text);
+    }
+
+    #[test]
+    fn a_recovery_is_resolved_although_a_feed_still_fails() {
+        let alert =
+            Alert { began: vec![], ended: vec![trouble("Down.")], ongoing: vec![trouble("Failing.")] };
+        let text = Message::new(&alert, &health("healthy", 256, &[]), "pi").text;
+        assert!(text.contains("itself is healthy.\nResolved: Down.\nOngoing: Failing."), "{text}");
     }
 
     #[test]

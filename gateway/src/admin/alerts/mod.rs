@@ -9,7 +9,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{Monitor, assess, feed_problems};
+use super::health::{Monitor, assess, feed_problems, unrecovered};
 use crate::delivery::WebhookClient;
 use crate::domain::{DomainError, Gateway, LEASE_RENEWAL, LEASE_TTL, Shard};
 use hayloft_common::env::Env;
@@ -18,7 +18,7 @@ use hayloft_common::schema::setting::{Destination, Targets, Webhook};
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
-use state::{Alert, Duty, Record, Tracker};
+use state::{Alert, Duty, Record, Tracker, Trouble};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,7 +168,12 @@ impl Alerts {
         self.monitor.poll_nodes_if_older(REPORT_MAX_AGE).await;
         let facts = self.monitor.facts();
         let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
-        tracker.observe(self.env.now(), message::observation(&health, feeds, &self.instance, &self.hostname));
+        let mut observation = message::observation(&health, feeds, &self.instance, &self.hostname);
+        let failures = unrecovered(facts.feeds.as_deref().unwrap_or_default()).into_iter();
+        observation.lingering = failures
+            .map(|problem| Trouble { what: problem.what, advice: problem.advice, gateway: None })
+            .collect();
+        tracker.observe(self.env.now(), observation);
         health
     }
 

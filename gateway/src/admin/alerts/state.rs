@@ -80,6 +80,8 @@ pub(super) enum Duty {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observation {
     pub troubles: Vec<Trouble>,
+    /// These count only if they have been reported: they delay an end, and begin nothing.
+    pub lingering: Vec<Trouble>,
     /// Some trouble may be hidden, as during an outage, so absence proves nothing.
     pub is_partial: bool,
 }
@@ -114,6 +116,12 @@ impl Tracker {
 
     pub(super) fn observe(&mut self, now: Duration, mut observation: Observation) {
         let step = now.saturating_sub(self.observed_at).min(MAX_STEP);
+        let is_reported = |trouble: &Trouble| {
+            self.record.reported.values().flatten().any(|known| known.key() == trouble.key())
+        };
+        observation
+            .troubles
+            .extend(std::mem::take(&mut observation.lingering).into_iter().filter(is_reported));
         let mut levels = BTreeMap::new();
         observation.troubles.retain(|trouble| {
             let level = self.levels.get(&trouble.key()).map_or(Duration::ZERO, |level| *level + step);

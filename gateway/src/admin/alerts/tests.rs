@@ -23,6 +23,7 @@ struct Gateway {
     duty: Duty,
     has_quorum: bool,
     is_receiver_up: bool,
+    lingering: Vec<Trouble>,
     writes: usize,
 }
 
@@ -35,6 +36,7 @@ impl Gateway {
             duty: Duty::Cluster,
             has_quorum: true,
             is_receiver_up: true,
+            lingering: Vec::new(),
             writes: 0,
         }
     }
@@ -47,7 +49,11 @@ impl Gateway {
         let mut sent = Vec::new();
         for _ in 0..secs / 2 {
             self.now += Duration::from_secs(2);
-            let observation = Observation { troubles: troubles.to_vec(), is_partial: !self.has_quorum };
+            let observation = Observation {
+                troubles: troubles.to_vec(),
+                lingering: self.lingering.clone(),
+                is_partial: !self.has_quorum,
+            };
             self.tracker.observe(self.now, observation);
             if self.has_quorum
                 && let Some(next) = self.tracker.merge(record, &[TARGET])
@@ -123,6 +129,20 @@ fn a_restart_or_a_new_lease_holder_repeats_nothing() {
     follower.duty = Duty::Cluster;
     assert_eq!(follower.run(record, 100, &[DOWN]), []);
     assert_eq!(texts(&follower.run(record, 100, &[])[0].ended), [DOWN]);
+}
+
+#[test]
+fn a_failure_that_is_counted_anew_after_a_restart_has_not_ended() {
+    let record = &mut Record::default();
+    let start =
+        || Gateway { lingering: vec![trouble("It has been failing for 14 s.")], ..Gateway::start("a") };
+    let mut gateway = start();
+    assert_eq!(gateway.run(record, 300, &[]), []);
+    assert_eq!(gateway.run(record, 100, &["It has been failing for 5 min."]).len(), 1);
+    let mut restarted = start();
+    assert_eq!(restarted.run(record, 300, &[]), []);
+    restarted.lingering.clear();
+    assert_eq!(restarted.run(record, 100, &[])[0].ended.len(), 1);
 }
 
 #[test]

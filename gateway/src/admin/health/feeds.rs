@@ -15,6 +15,18 @@ pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
     subscribers.flat_map(|(feed, one)| checks.map(|check| check(feed, one))).flatten().collect()
 }
 
+/// The warning "has been failing" for each subscriber that is not known to work, however short its failure.
+///
+/// The start of a failure is kept in a storage node's memory. After a restart it is counted anew, which is not a recovery.
+pub(crate) fn unrecovered(feeds: &[BucketFeed]) -> Vec<Problem> {
+    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
+    let check = |(feed, one): (&BucketFeed, &FeedSubscriber)| {
+        let secs = one.failing_secs.max(one.oldest_secs.filter(|secs| *secs >= GRACE_SECS))?;
+        Some(failure(feed, one, secs))
+    };
+    subscribers.filter_map(check).collect()
+}
+
 /// Names are quoted, so that one that begins with a digit is not taken for a figure.
 fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> String {
     let activity = match subscriber.kind {
@@ -43,11 +55,24 @@ fn lost(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
 
 fn failing(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let secs = subscriber.failing_secs.filter(|secs| *secs >= GRACE_SECS)?;
+    Some(failure(feed, subscriber, secs))
+}
+
+fn failure(feed: &BucketFeed, subscriber: &FeedSubscriber, secs: u64) -> Problem {
     let what = format!("{} has been failing for {}.", subject(feed, subscriber), duration(secs));
     let cause = subscriber.last_error.as_ref().map(|error| format!(" Last error: {error}"));
-    let advice =
-        format!("Check it with `hayloft target test {}`.{}", subscriber.target, cause.unwrap_or_default());
-    Some(problem(MANUAL, what, advice))
+    let (target, bucket) = (&subscriber.target, &feed.bucket);
+    let skip = match subscriber.kind {
+        SubscriberKind::Notification => format!(
+            " If the webhook refuses one event, `hayloft target skip {target} --bucket {bucket}` names it and can drop it."
+        ),
+        SubscriberKind::Replication => String::new(),
+    };
+    problem(
+        MANUAL,
+        what,
+        format!("Check it with `hayloft target test {target}`.{skip}{}", cause.unwrap_or_default()),
+    )
 }
 
 fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {

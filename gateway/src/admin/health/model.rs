@@ -91,7 +91,13 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         failed_links: facts.nodes.keys().flat_map(|id| facts.failed_links_to(*id)).collect(),
         nodes: states.into_iter().map(node).collect(),
         encryption: (!facts.is_recovering).then(|| encryption_status(facts)),
-        feeds: facts.feeds.as_deref().unwrap_or_default().to_vec(),
+        // No survey succeeds during an outage, and the last one would pass for current.
+        feeds: facts
+            .feeds
+            .as_deref()
+            .filter(|_| status != HealthStatus::Unavailable)
+            .unwrap_or_default()
+            .to_vec(),
     }
 }
 

@@ -53,6 +53,7 @@ pub(crate) async fn bucket_feed(
             compared_at: status.compared_ms.map(date::iso),
             failed_objects: status.failed,
             failures: status.failures,
+            skipped_encrypted: status.skipped_encrypted,
             skipped_versions: status.skipped_versions,
             extra_objects: status.extra,
         }
@@ -91,6 +92,7 @@ fn subscriber(
         backlog_capped: state.is_capped,
         oldest_secs,
         failing_secs,
+        failing_event: None,
         last_error: state.error,
         lost_events: state.is_lost,
         replication,

@@ -86,9 +86,10 @@ impl Usage {
         if buckets.is_empty() || call.query.get("force") == Some("true") {
             return Ok(());
         }
+        let done = if new.is_some() { "changed" } else { "removed" };
         let text = format!(
-            "target `{name}` was not changed, because deliveries from these buckets would stop: {}. Turn their notifications or \
-             replication off first, or force the change",
+            "target `{name}` was not {done}, because deliveries from these buckets would stop: {}. Turn their notifications or \
+             replication off first, or use --force",
             buckets.join(", ")
         );
         Err(AdminError::new(StatusCode::CONFLICT, "TargetInUse", text))
@@ -191,10 +192,10 @@ impl Admin {
                 Replication::new(name, &bucket, "", false)
                     .check()
                     .map_err(|refusal| AdminError::bad(refusal.to_string()))?;
-                self.test_store(&store, [bucket].into()).await
+                self.test_store(&store, [bucket].into(), request.source_bucket_id).await
             }
             (Destination::Store(store), None) => {
-                self.test_store(&store, self.remote_buckets(name).await?).await
+                self.test_store(&store, self.remote_buckets(name).await?, None).await
             }
         }
     }
@@ -235,24 +236,27 @@ impl Admin {
         &self,
         store: &RemoteStore,
         buckets: BTreeSet<String>,
+        source: Option<BucketId>,
     ) -> Result<TargetTest, AdminError> {
         if buckets.is_empty() {
             return Err(AdminError::bad(
-                "no bucket is replicated to this store yet: name the remote bucket to test",
+                "no bucket is replicated to this store yet: name the bucket to test with --remote-bucket",
             ));
         }
         for bucket in &buckets {
-            let reason =
-                match tokio::time::timeout(STORE_TEST_TIMEOUT, replicate::test(&self.gateway, store, bucket))
-                    .await
-                {
-                    Ok(Ok(())) => continue,
-                    Ok(Err(error)) => error.to_string(),
-                    Err(_) => format!("no answer within {} seconds", STORE_TEST_TIMEOUT.as_secs()),
-                };
+            let reason = match tokio::time::timeout(
+                STORE_TEST_TIMEOUT,
+                replicate::test(&self.gateway, store, bucket, source),
+            )
+            .await
+            {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("no answer within {} seconds", STORE_TEST_TIMEOUT.as_secs()),
+            };
             return Ok(TargetTest {
                 success: false,
-                message: format!("The bucket {bucket} cannot be listed: {reason}"),
+                message: format!("The bucket {bucket} cannot be used: {reason}"),
             });
         }
         let buckets = Vec::from_iter(buckets).join(", ");

@@ -50,9 +50,13 @@ pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<T
     target.alerts = settings.alerts.unwrap_or(target.alerts);
     target.check().map_err(|refusal| AdminError::bad(refusal.to_string()))?;
     if keeps_secret && target.destination.address() != old.destination.address() {
-        return Err(AdminError::bad(
-            "the stored token or secret key is not used with a new address: give it again",
-        ));
+        let (secret, options) = match target.destination {
+            Destination::Webhook(_) => ("token", "--token-file, or remove it with --no-token"),
+            Destination::Store(_) => ("secret key", "--secret-file"),
+        };
+        return Err(AdminError::bad(format!(
+            "the target was not changed, because its stored {secret} is never used with a new address: give it again with {options}"
+        )));
     }
     Ok(target)
 }
