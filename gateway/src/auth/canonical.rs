@@ -49,7 +49,7 @@ pub fn canonical_request(
     out.push(b'\n');
     match form {
         CanonicalForm::Encoded | CanonicalForm::ValuesAsSent => {
-            out.extend_from_slice(percent::encode(request.path, false).as_bytes())
+            out.extend_from_slice(percent::encode(request.path, false).as_bytes());
         }
         CanonicalForm::Raw => out.extend_from_slice(request.raw_path.as_bytes()),
         CanonicalForm::Twice => out.extend_from_slice(percent::encode(request.raw_path, false).as_bytes()),

@@ -148,7 +148,7 @@ impl Objects {
                     Some(write) => {
                         write
                             .run_with_row(change::deleted(&key, None), |stamp| tombstone(bucket, &key, stamp))
-                            .await?
+                            .await?;
                     }
                     None => self.delete_keys(bucket, bucket.shard_of(&key), &[&key]).await?,
                 }
