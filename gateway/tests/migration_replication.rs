@@ -142,6 +142,72 @@ async fn deletions_follow_only_if_asked_for_and_spare_what_was_there_before() {
     world.remove("b").await;
     sleep(SETTLE).await;
     assert_eq!(world.replica_keys(), ["a", "backup"]);
+    assert_eq!(world.verify_replica(false).await, ReplicaComparison { extra: 2, ..all_equal(0) });
+}
+
+#[tokio::test(start_paused = true)]
+async fn verification_counts_and_names_an_object_that_should_have_been_deleted() {
+    let world = World::new(8, false).await;
+    world.write("a", b"1").await;
+    world.replicate(true).await.stop().await;
+    world.remove("a").await;
+    let found = world.verify_replica(false).await;
+    assert_eq!(found.extra, 1);
+    assert_eq!(found.different, ["a: it should have been deleted in the replica"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_that_the_store_cannot_hold_are_set_aside_until_they_are_deleted() {
+    for with_deletions in [true, false] {
+        let world = World::new(9, false).await;
+        world.other.state.lock().has_path_keys = true;
+        world.write("lead", b"real").await;
+        world.replicate(with_deletions).await;
+        for key in ["a//b", "/lead"] {
+            world.write(key, b"other").await;
+        }
+        sleep(Duration::from_mins(2)).await;
+        assert_eq!(world.replication_status().await.failed, 2);
+        let found = world.verify_replica(true).await;
+        assert_eq!((found.same, found.missing, found.different.len()), (1, vec!["a//b".to_owned()], 1));
+        for key in ["a//b", "/lead"] {
+            world.remove(key).await;
+        }
+        sleep(SETTLE).await;
+        assert_eq!(world.replication_status().await.failed, 0);
+        assert_eq!(world.other.objects(), [("lead".to_owned(), b"real".to_vec())].into());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_destination_that_was_lost_gets_all_objects_again() {
+    // The loss is noticed by a job, by a worker that starts, and only by the empty listing after an outage.
+    for (is_running, lacks_bucket) in [(true, true), (false, true), (true, false)] {
+        let world = World::new(10, false).await;
+        world.write("old", b"1").await;
+        let delivery = world.replicate(true).await;
+        {
+            let state = &mut *world.other.state.lock();
+            state.keys.clear();
+            (state.lacks_bucket, state.is_down) = (lacks_bucket, !lacks_bucket);
+        }
+        if is_running {
+            world.write("new", b"2").await;
+        } else {
+            delivery.stop().await;
+            world.deliver(0);
+        }
+        sleep(if is_running && lacks_bucket { Duration::from_secs(10) } else { Duration::from_mins(3) })
+            .await;
+        assert_eq!(world.replication_status().await.compared_ms.is_none(), lacks_bucket);
+        {
+            let state = &mut *world.other.state.lock();
+            (state.lacks_bucket, state.is_down) = (false, false);
+        }
+        sleep(Duration::from_mins(3)).await;
+        assert_eq!(world.verify_replica(true).await, all_equal(1 + u64::from(is_running)));
+        assert!(world.replication_status().await.compared_ms.is_some());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -82,7 +82,7 @@ def test_replication_is_set_up_and_stopped(home: Cluster, operator: BrowserConte
     press(page, "Test offsite")
     page.get_by_label("Bucket in that store").fill("missing")
     press(page, "Test")
-    expect(page.get_by_role("alert")).to_contain_text("cannot be listed")
+    expect(page.get_by_role("alert")).to_contain_text("cannot be used")
     page.close()
 
     page = opened(home, operator, "settings/scans/feed")

@@ -158,6 +158,34 @@ def test_verify_finds_what_was_changed_in_the_replica(cluster: Cluster, s3: Any,
     assert "intact" not in result.stdout
 
 
+def test_what_cannot_be_copied_is_no_failure(cluster: Cluster, s3: Any, there: Any, bucket: str) -> None:
+    s3.put_object(Bucket=bucket, Key="secret", Body=b"x", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
+    s3.put_object(Bucket=bucket, Key="moved", Body=b"x", WebsiteRedirectLocation="/other")
+    replicate(cluster, bucket)
+    wait_until_in_step(cluster, bucket)
+    state = subscriber(cluster, bucket)["replication"]
+    assert (state["failedObjects"], state["skippedEncrypted"]) == (0, 1)
+    # MinIO drops the redirect by itself.
+    there.put_object(Bucket=bucket, Key="moved", Body=b"x")
+    found = cluster.ctl("bucket", "verify", bucket, "--deep")
+    assert [warning.split(":")[0] for warning in found["warnings"]] == ["moved", "secret"]
+
+
+def test_the_command_checks_the_destination(cluster: Cluster, s3: Any, there: Any, bucket: str) -> None:
+    def refusal(source: str, remote: str) -> str:
+        result = cluster.ctl("bucket", "replicate", source, "--to", f"offsite/{remote}", check=False)
+        assert result.returncode == 1 and cluster.ctl("bucket", "feed", source)["subscribers"] == []
+        return str(result.stderr)
+
+    assert "NoSuchBucket" in refusal(bucket, "missing")
+    replicate(cluster, bucket, "--deletes")
+    second = f"{bucket}-second"
+    s3.create_bucket(Bucket=second)
+    assert f"`{bucket}` is replicated to the same keys" in refusal(second, bucket)
+    cluster.ctl("bucket", "replicate", second, "--to", f"offsite/{bucket}", "--force")
+    assert subscriber(cluster, second)["replication"]["remoteBucket"] == bucket
+
+
 def test_replication_catches_up_once_the_key_is_corrected(
     cluster: Cluster, store: Any, s3: Any, there: Any, bucket: str, tmp_path: pathlib.Path
 ) -> None:

@@ -230,13 +230,19 @@ fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<
     Ok(next)
 }
 
+/// A section with the first lines of a list that may be long.
+fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
+    let mut lines: Vec<String> = all.by_ref().take(NAMED).collect();
+    let more = all.count();
+    lines.extend((more > 0).then(|| format!("and {more} more: --json lists them all")));
+    section(heading, &lines)
+}
+
 /// The section that lists differences, and their number.
 fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
-    let count = missing.len() + different.len();
-    let missing = missing.iter().map(|key| format!("{key}: is missing {place}"));
-    let mut lines: Vec<String> = missing.chain(different.iter().cloned()).take(NAMED).collect();
-    lines.extend((count > NAMED).then(|| format!("and {} more: --json lists them all", count - NAMED)));
-    (section("Differences", &lines), count)
+    let lines =
+        missing.iter().map(|key| format!("{key}: is missing {place}")).chain(different.iter().cloned());
+    (abridged("Differences", lines), missing.len() + different.len())
 }
 
 async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Report> {
@@ -287,21 +293,31 @@ pub(super) async fn verify_replica(client: &Client, options: &VerifyOptions) -> 
             break;
         }
     }
-    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
-    let verdict = if count == 0 {
-        "PASSED.".to_owned()
-    } else {
-        format!(
-            "FAILED. Check with `hayloft bucket feed {}` whether changes are still waiting.",
-            options.bucket
-        )
-    };
-    let text = format!(
-        "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n{differences}\nVerdict: {verdict}\n",
-        all.same, all.changed, all.extra,
-    );
+    let (text, count) = show_replica(&all, &options.bucket);
     let refusal = (count > 0).then(|| format!("{count} objects are missing or differ"));
     Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
+}
+
+/// The report of a verification, and the number of differences.
+fn show_replica(all: &ReplicaComparison, bucket: &str) -> (String, usize) {
+    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
+    let mut text = format!(
+        "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n",
+        all.same, all.changed, all.extra,
+    );
+    if all.extra > 0 {
+        text += "`hayloft bucket export --delete` removes objects that only the replica has, under all prefixes.\n";
+    }
+    text += &differences;
+    text += &abridged("Warnings", all.warnings.iter().cloned());
+    let verdict = match (count, all.warnings.is_empty()) {
+        (0, true) => "PASSED.".to_owned(),
+        (0, false) => "PASSED, except for what the warnings name.".to_owned(),
+        _ => format!(
+            "FAILED. Check with `hayloft bucket feed {bucket}` whether changes are waiting or were refused."
+        ),
+    };
+    (format!("{text}\nVerdict: {verdict}\n"), count)
 }
 
 /// The calls of one `bucket export`.
@@ -435,6 +451,21 @@ pub(super) async fn fill(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn extra_objects_and_warnings_do_not_fail_a_replica() {
+        let all = ReplicaComparison {
+            extra: 1,
+            warnings: vec!["k: SSE-C".into(); NAMED + 2],
+            ..ReplicaComparison::default()
+        };
+        let (text, count) = show_replica(&all, "photos");
+        assert_eq!(count, 0);
+        for part in ["1 are in the replica only", "export --delete", "and 2 more", "Verdict: PASSED, except"]
+        {
+            assert!(text.contains(part), "{text}");
+        }
+    }
 
     #[test]
     fn status_shows_progress_and_escapes_failures() {

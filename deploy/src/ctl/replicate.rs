@@ -1,12 +1,15 @@
 //! `hayloft bucket replicate`: checks the destination, and sets a bucket's replication rule.
 
-use super::bucket_text::deliveries;
+use super::bucket_text::{deliveries, stored};
 use super::find::find_exact_bucket;
 use super::report::{Report, fields};
 use super::setting;
-use crate::client::Client;
+use super::table::shown;
+use super::target::explain_refusal;
+use crate::client::{Client, read};
 use clap::Args;
-use hayloft_common::schema::setting::{Replication, Setting as _};
+use hayloft_common::schema::setting::{Replicated, Replication, Setting as _};
+use hayloft_proto::admin::{BucketInfo, Endpoint, TargetInfo, TargetTest, TestTarget};
 use serde_json::json;
 use std::fmt::Write as _;
 
@@ -23,8 +26,11 @@ pub struct ReplicateOptions {
     /// Also delete there what is deleted here
     #[arg(long)]
     deletes: bool,
+    /// Skip the checks that the key can list the destination, and that no other bucket uses it
+    #[arg(long)]
+    force: bool,
     /// Stop the replication. The objects in the other store are kept
-    #[arg(long, conflicts_with_all = ["to", "prefix", "deletes"])]
+    #[arg(long, conflicts_with_all = ["to", "prefix", "deletes", "force"])]
     off: bool,
 }
 
@@ -40,9 +46,23 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     let prefix = options.prefix.as_deref().unwrap_or_default();
     let setting =
         options.to.as_ref().map(|(target, remote)| Replication::new(target, remote, prefix, options.deletes));
-    let (json, after) = setting::put(client, &bucket, Replication::NAME, json!(setting)).await?;
-    let [_, replication] = deliveries(&after);
-    let mut text = fields(&[replication]);
+    if let Some(rules) = setting.as_ref().filter(|_| !options.force) {
+        check_access(client, &bucket, rules).await?;
+        check_other_buckets(client, &bucket, rules).await?;
+    }
+    let result = setting::put(client, &bucket, Replication::NAME, json!(setting)).await;
+    if result.is_err()
+        && let Some((target, _)) = &options.to
+        && let Some(reason) = explain_refusal(client, target, &options.bucket, bucket.id).await
+    {
+        return Err(reason);
+    }
+    let (json, after) = result?;
+    let ([_, (_, before)], [_, replication]) = (deliveries(&bucket), deliveries(&after));
+    let is_replaced = bucket.settings.contains_key(Replication::NAME) && before != replication.1;
+    let mut pairs = vec![replication];
+    pairs.extend(is_replaced.then_some(("Replaces", before)));
+    let mut text = fields(&pairs);
     if !options.off {
         let _ = writeln!(
             text,
@@ -53,9 +73,77 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     Ok(Report::new(json, text))
 }
 
+async fn check_access(client: &Client, bucket: &BucketInfo, rules: &Replication) -> anyhow::Result<()> {
+    let request =
+        TestTarget { remote_bucket: Some(rules.destination().to_owned()), source_bucket_id: Some(bucket.id) };
+    let json =
+        client.without_timeout().post(Endpoint::TestTarget, &[("name", rules.target())], &request).await?;
+    let test: TargetTest = read(Endpoint::TestTarget, &json)?;
+    anyhow::ensure!(
+        test.success,
+        "replication was not changed. {}\nCorrect the destination or the target, or add --force to set the rule anyway",
+        shown(&test.message)
+    );
+    Ok(())
+}
+
+/// Only this command makes the check: an error of the S3 API must not reveal other owners' buckets.
+async fn check_other_buckets(
+    client: &Client,
+    bucket: &BucketInfo,
+    rules: &Replication,
+) -> anyhow::Result<()> {
+    let targets: Vec<TargetInfo> =
+        read(Endpoint::ListTargets, &client.get(Endpoint::ListTargets, &[]).await?)?;
+    let address = targets.iter().find(|target| target.name == rules.target()).map(|target| &target.address);
+    for target in targets.iter().filter(|target| Some(&target.address) == address) {
+        for user in target.used_by.iter().filter(|user| user.id != bucket.id) {
+            let json = client.get(Endpoint::GetBucketInfo, &[("id", &user.id.to_string())]).await?;
+            let theirs = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
+            anyhow::ensure!(
+                !theirs.is_some_and(|theirs| theirs.target() == target.name && conflict(rules, &theirs)),
+                "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
+                 would delete the other's copies. Choose another destination or prefix, or add --force",
+                shown(&user.name)
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Whether two configurations for one store cover a common key, and one of them deletes it.
+fn conflict(a: &Replication, b: &Replication) -> bool {
+    let is_contested = |prefix: &str| {
+        a.for_key(prefix)
+            .zip(b.for_key(prefix))
+            .is_some_and(|both| both != (Replicated::Writes, Replicated::Writes))
+    };
+    a.destination() == b.destination()
+        && a.effects().into_keys().chain(b.effects().into_keys()).any(is_contested)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rules_conflict_if_one_deletes_keys_that_the_other_writes() {
+        let rules = |remote, prefix, deletes| Replication::new("offsite", remote, prefix, deletes);
+        let ours = rules("copy", "a/", false);
+        for (theirs, expected) in [
+            (rules("copy", "", true), true),
+            (rules("copy", "a/b/", true), true),
+            (rules("copy", "a/", false), false),
+            (rules("copy", "b/", true), false),
+            (rules("other", "a/", true), false),
+        ] {
+            assert_eq!(
+                (conflict(&ours, &theirs), conflict(&theirs, &ours)),
+                (expected, expected),
+                "{theirs:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_destination_is_checked_before_any_request() {

@@ -5,6 +5,7 @@ use crate::domain::{
     Bucket, Content, DomainError, Gateway, ObjectHead, Objects, Origin, Overlay, RemoteBucket, Upload,
     VersionName,
 };
+use crate::s3::headers::REDIRECT;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::schema::{ObjectVersion, setting};
 use md5::{Digest as _, Md5};
@@ -18,6 +19,8 @@ pub(crate) enum Difference {
     Content,
     Header(String),
     Tags,
+    /// Only the website redirect is missing. Some stores, such as MinIO, do not keep it.
+    NoRedirect,
 }
 
 /// What was changed in the other store.
@@ -85,7 +88,7 @@ impl Copier {
                 Ok(Update::Sent { bytes: 0 })
             }
             Some(Difference::Missing) => self.send(key, head).await,
-            Some(Difference::Content | Difference::Header(_)) => {
+            Some(Difference::Content | Difference::Header(_) | Difference::NoRedirect) => {
                 self.check_overwrite(head).await?;
                 self.send(key, head).await
             }
@@ -114,6 +117,10 @@ impl Copier {
         if ours.header("content-type").is_none() {
             theirs.set_header("content-type", None);
         }
+        let redirect = ours.header(REDIRECT).filter(|_| theirs.header(REDIRECT).is_none());
+        if let Some(location) = redirect {
+            theirs.set_header(REDIRECT, Some(location.to_owned()));
+        }
         if let Some((name, _)) = user_headers(ours).symmetric_difference(&user_headers(&theirs)).next() {
             return Ok(Some(Difference::Header((*name).to_owned())));
         }
@@ -121,7 +128,13 @@ impl Copier {
         if about.has_tags || !tags(ours).is_empty() {
             theirs.set_tags(&self.other.tags(key, None).await?);
         }
-        Ok((tags(ours) != tags(&theirs)).then_some(Difference::Tags))
+        Ok(match (tags(ours) == tags(&theirs), redirect) {
+            (true, None) => None,
+            (true, Some(_)) => Some(Difference::NoRedirect),
+            (false, None) => Some(Difference::Tags),
+            // Setting the tags would not be enough.
+            (false, Some(_)) => Some(Difference::Header(REDIRECT.into())),
+        })
     }
 
     /// Whether two versions have the same content. Dates play no part: the other store's date is that of the upload, by its own clock.

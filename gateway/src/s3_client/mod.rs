@@ -145,6 +145,11 @@ impl S3Bucket {
         if reply.has_code("InvalidObjectState") {
             return Err(DomainError::Archived { key: key.to_owned() });
         }
+        // Replication looks up keys that the store has never accepted. A migration reads keys that the store has listed, and
+        // must not take a refusal for a deletion.
+        if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_about_object() {
+            return if reply.is_invalid_name() { Ok(None) } else { Err(self.http.object_refusal(reply)) };
+        }
         if reply.is_missing() { Ok(None) } else { Err(self.http.refusal(reply)) }
     }
 

@@ -23,22 +23,25 @@ const WRITE_ATTEMPTS: u32 = 6;
 const BACKOFF: Duration = Duration::from_millis(400);
 /// Error codes that are worth a retry whatever their status. S3 may send them with status 200.
 const TRANSIENT_CODES: [&str; 4] = ["InternalError", "SlowDown", "ServiceUnavailable", "RequestTimeout"];
-/// Error codes by which a store refuses one object or key, while it may accept others.
-const OBJECT_CODES: [&str; 16] = [
+/// Error codes by which a store says that no object can have a key.
+const NAME_CODES: [&str; 5] = [
+    "InvalidObjectName",
+    "InvalidURI",
+    "KeyTooLongError",
+    "XMinioInvalidObjectName",
+    "XMinioInvalidResourceName",
+];
+/// Other error codes by which a store refuses one object, while it may accept others.
+const OBJECT_CODES: [&str; 11] = [
     "AccessDenied",
     "EntityTooLarge",
     "EntityTooSmall",
     "InvalidArgument",
-    "InvalidObjectName",
     "InvalidPart",
     "InvalidRequest",
     "InvalidTag",
-    "InvalidURI",
-    "KeyTooLongError",
     "MetadataTooLarge",
     "NotImplemented",
-    "XMinioInvalidObjectName",
-    "XMinioInvalidResourceName",
     "XMinioObjectExistsAsDirectory",
     "XMinioParentIsObject",
 ];
@@ -86,6 +89,16 @@ impl Reply {
     /// Only S3's own error counts. A proxy answers 404 too while the store behind it is down.
     pub(super) fn is_missing(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && (self.has_code("NoSuchKey") || self.has_code("NoSuchVersion"))
+    }
+
+    pub(super) fn is_invalid_name(&self) -> bool {
+        NAME_CODES.iter().any(|code| self.has_code(code))
+    }
+
+    pub(super) fn is_about_object(&self) -> bool {
+        self.status == StatusCode::PAYLOAD_TOO_LARGE
+            || self.is_invalid_name()
+            || OBJECT_CODES.iter().any(|code| self.has_code(code))
     }
 
     /// The key lacks a permission. Other 403s are about the credentials themselves, or about an archived object.
@@ -250,12 +263,11 @@ impl Transport {
 
     /// As [`Transport::success`] for a write, with the errors that [`crate::domain::RemoteBucket::put`] specifies.
     pub(super) fn written(&self, reply: Reply) -> Result<Reply, DomainError> {
-        if reply.status == StatusCode::PAYLOAD_TOO_LARGE
-            || OBJECT_CODES.iter().any(|code| reply.has_code(code))
-        {
-            return Err(DomainError::InvalidArgument { reason: self.describe(&reply) });
-        }
-        self.success(reply)
+        if reply.is_about_object() { Err(self.object_refusal(&reply)) } else { self.success(reply) }
+    }
+
+    pub(super) fn object_refusal(&self, reply: &Reply) -> DomainError {
+        DomainError::InvalidArgument { reason: self.describe(reply) }
     }
 
     pub(super) fn refusal(&self, reply: &Reply) -> DomainError {

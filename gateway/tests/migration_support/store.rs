@@ -51,6 +51,10 @@ pub(crate) struct State {
     pub(crate) downloads: usize,
     /// Answers everything with 503.
     pub(crate) is_down: bool,
+    /// Answers everything with NoSuchBucket.
+    pub(crate) lacks_bucket: bool,
+    /// As MinIO, drops the leading slash of a key, and refuses every request for a key with two slashes in a row.
+    pub(crate) has_path_keys: bool,
     /// Writes of keys that begin with this are denied.
     pub(crate) denied_prefix: Option<&'static str>,
     /// Computes the ETags of multipart uploads as S3 does.
@@ -130,6 +134,14 @@ impl Store {
         if self.state.lock().is_down {
             return Ok(error(503, "ServiceUnavailable"));
         }
+        if self.state.lock().lacks_bucket {
+            return Ok(error(404, "NoSuchBucket"));
+        }
+        let has_path_keys = self.state.lock().has_path_keys;
+        if has_path_keys && key.contains("//") {
+            return Ok(error(400, "XMinioInvalidResourceName"));
+        }
+        let key = if has_path_keys { key.trim_start_matches('/') } else { key };
         let fault = if is_hostile { self.dice(40) } else { u64::MAX };
         match fault {
             0 | 1 => return Ok(error(503, "SlowDown")),

@@ -147,12 +147,14 @@ pub struct ReplicaComparison {
     pub same: u64,
     /// Written or deleted here while they were compared.
     pub changed: u64,
-    /// Only in the replica, where the rules do not replicate deletions.
+    /// Only in the replica. Those that replication should have deleted are also in `different`.
     pub extra: u64,
     /// Keys that the replica lacks.
     pub missing: Vec<String>,
     /// Objects that differ, could not be compared, or should have been deleted in the replica.
     pub different: Vec<String>,
+    /// SSE-C objects, and objects whose website redirect the store does not keep. They do not fail the verification.
+    pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
@@ -165,6 +167,7 @@ impl ReplicaComparison {
         self.extra += page.extra;
         self.missing.extend(page.missing);
         self.different.extend(page.different);
+        self.warnings.extend(page.warnings);
         self.next = page.next;
     }
 }

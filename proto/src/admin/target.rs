@@ -125,6 +125,9 @@ pub struct TestTarget {
     /// For an S3 store: the bucket there to test. By default, those that are replicated to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote_bucket: Option<String>,
+    /// The bucket that is to be replicated to `remoteBucket`. The test fails if the two are the same bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_bucket_id: Option<BucketId>,
 }
 
 /// Response of TestTarget. A target that fails the test is no error of the call.

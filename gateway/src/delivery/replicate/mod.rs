@@ -21,6 +21,7 @@ use super::subscription::{Stop, Subscription};
 use crate::domain::{DomainError, Gateway, ListStart};
 use crate::migration::copier::Copier;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
 use hayloft_common::schema::setting::{RemoteStore, Replication};
 use probe::{Found, probe};
@@ -31,6 +32,7 @@ use worker::Worker;
 
 /// Before a worker starts again because the rules or the record have changed under it.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
+const ITSELF: &str = "the destination is this bucket itself: name another bucket";
 
 /// Replicates until the future is dropped, or until the store cannot be reached from this gateway.
 pub(super) async fn run(subscription: &Subscription) -> Stop {
@@ -47,9 +49,21 @@ pub(super) async fn run(subscription: &Subscription) -> Stop {
     }
 }
 
-/// Checks that a target's key can list a bucket of its store.
-pub async fn test(gateway: &Gateway, store: &RemoteStore, bucket: &str) -> Result<(), DomainError> {
-    gateway.overlay.connect(&store.bucket(bucket))?.page("", &ListStart::Beginning, 1).await.map(drop)
+/// Checks that a target's key can list a bucket of its store, and that this is not the bucket `source`.
+pub async fn test(
+    gateway: &Gateway,
+    store: &RemoteStore,
+    bucket: &str,
+    source: Option<BucketId>,
+) -> Result<(), DomainError> {
+    let other = gateway.overlay.connect(&store.bucket(bucket))?;
+    other.page("", &ListStart::Beginning, 1).await?;
+    if let Some(source) = source
+        && other.hayloft_bucket_id().await? == Some(source.to_string())
+    {
+        return Err(DomainError::InvalidArgument { reason: ITSELF.into() });
+    }
+    Ok(())
 }
 
 /// Loads the cursors and the state. `None` if the rules no longer name this subscriber.
@@ -72,12 +86,20 @@ async fn start(subscription: &Subscription) -> Result<Option<Worker<'_>>, Stop> 
     let other = gateway.overlay.connect_replica(&to)?;
     let found = probe(subscription, &*other, &rules).await?;
     if found == Found::Itself {
-        return Err(Stop::Failed("the destination is this bucket itself: name another bucket".into()));
+        return Err(Stop::Failed(ITSELF.into()));
     }
     let (rules_id, store_id) =
         (rules_id(&settings), hex::encode(&Hash::of(to.endpoint.as_bytes()).as_bytes()[..8]));
     let state = match State::stored(&settings) {
-        Some(state) if state.rules == rules_id && state.store == store_id => state,
+        Some(mut state) if state.rules == rules_id && state.store == store_id => {
+            // The store may have been reinstalled while it was unreachable.
+            if found == Found::Empty && state.is_used {
+                state.start_over(subscription.env.wall_millis());
+                state.may_prune = true;
+                gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
+            }
+            state
+        }
         previous => {
             let is_empty = found == Found::Empty;
             let mut state = State::new(rules_id, store_id, is_empty);

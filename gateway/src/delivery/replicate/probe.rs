@@ -1,8 +1,10 @@
 //! Probes the destination, and words its errors for the subscriber's status.
 
+use super::state::State;
 use crate::delivery::subscription::{Stop, Subscription};
 use crate::domain::{DomainError, ListStart, RemoteBucket};
 use hayloft_common::schema::setting::Replication;
+use hayloft_common::schema::setting::number::REPLICATION_STATE;
 
 /// What the destination bucket is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,10 +34,31 @@ pub(super) async fn probe(
         }
         Ok::<_, DomainError>(Found::Empty)
     };
-    ask.await.map_err(|error| {
-        subscription.set_error(Some(describe(subscription, &error)));
-        Stop::Unreachable
-    })
+    let error = match ask.await {
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    subscription.set_error(Some(describe(subscription, &error)));
+    if is_bucket_missing(&error) {
+        record_loss(subscription).await?;
+    }
+    Err(Stop::Unreachable)
+}
+
+/// Whether the store has answered `NoSuchBucket`. The S3 client ends its description of a refusal with the code.
+pub(super) fn is_bucket_missing(error: &DomainError) -> bool {
+    matches!(error, DomainError::Origin { reason } if reason.ends_with("(NoSuchBucket)"))
+}
+
+/// Makes the next worker copy everything again, whichever gateway runs it.
+async fn record_loss(subscription: &Subscription) -> Result<(), DomainError> {
+    let (control, id) = (&subscription.gateway.control, subscription.bucket.id());
+    let settings = control.read_settings(id).await?;
+    if let Some(mut state) = State::current(&settings).filter(|state| !state.is_starting_over()) {
+        state.start_over(subscription.env.wall_millis());
+        control.set_record(id, REPLICATION_STATE, &state).await?;
+    }
+    Ok(())
 }
 
 /// An error without the store's address, because a storage node keeps the status of a lease.

@@ -4,7 +4,7 @@
 //! last; only its sender can notice that.
 
 use super::queue::Job;
-use crate::domain::{DomainError, ObjectHead, VersionName};
+use crate::domain::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
 use crate::migration::copier::{Copier, Update, is_unchanged};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::setting::{Replicated, Replication};
@@ -21,6 +21,8 @@ const EVENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Attempts of the second read. It outlasts a short outage, because the gateway may lose its lease and never retry the job.
 const SECOND_READS: u32 = 60;
 const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LEADING_SLASH: &str =
+    "the key begins with a slash, which other stores may drop: rename the object";
 
 /// A bucket, its rules, and the connection to its replica.
 pub(super) struct Replica {
@@ -49,6 +51,15 @@ pub(super) fn is_about_object(error: &DomainError) -> bool {
     )
 }
 
+/// Whether the store may take this key for another. MinIO drops a leading slash, so `/a` would overwrite or delete `a`.
+pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<bool, DomainError> {
+    if !key.starts_with('/') || other.hayloft_bucket_id().await?.is_some() {
+        return Ok(false);
+    }
+    // A Hayloft cluster that refuses all requests sends no id either.
+    other.page("", &ListStart::Beginning, 1).await.map(|_| true)
+}
+
 impl Replica {
     /// Runs a job, and removes from it the versions that are done. `has_successor` tells whether another job waits for the key.
     pub(super) async fn run(
@@ -58,6 +69,10 @@ impl Replica {
         progress: &mut Progress,
         has_successor: impl Fn() -> bool + Send + Sync,
     ) -> Result<(), DomainError> {
+        if is_ambiguous(&*self.copier.other, key).await? {
+            let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
+            return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
+        }
         let mut is_new = std::mem::take(&mut job.is_new);
         let last = self.send_versions(key, job, progress).await?;
         let mut current = self.read(key, last.is_some()).await?;

@@ -20,6 +20,8 @@ pub(super) enum Reason {
     FirstCopy,
     RulesChanged,
     Gap,
+    /// The destination bucket was missing or had been emptied.
+    ReplicaLost,
     /// More objects have failed than the record can name.
     Retry,
     Weekly,
@@ -31,6 +33,7 @@ impl Reason {
             Self::FirstCopy => "first copy",
             Self::RulesChanged => "rules changed",
             Self::Gap => "gap",
+            Self::ReplicaLost => "replica lost",
             Self::Retry => "retry",
             Self::Weekly => "weekly check",
         }
@@ -48,13 +51,6 @@ pub(super) struct Comparison {
     pub(super) extra: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Failure {
-    reason: String,
-    /// False if only a new write can help, as with an SSE-C object.
-    is_retried: bool,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct State {
@@ -68,18 +64,21 @@ pub(super) struct State {
     compared_ms: Option<u64>,
     /// The bucket was written to after the last comparison began.
     pub(super) is_written: bool,
+    /// A job has succeeded, so an empty replica may have lost its objects.
+    pub(super) is_used: bool,
     /// The replica has been seen without objects that the bucket lacks, so those that turn up later were deleted here. Until then
     /// a comparison deletes nothing: rules on an empty bucket must not wipe an existing backup.
     pub(super) may_prune: bool,
     /// Objects that the last comparison left in the replica for that reason.
     extra: u64,
-    failed: BTreeMap<String, Failure>,
-    /// Failures that did not fit into `failed`, and whether a retry may help any of them.
+    /// The reason for each key.
+    failed: BTreeMap<String, String>,
+    /// Failures that did not fit into `failed`.
     unnamed: u64,
-    has_unnamed_retries: bool,
     /// Comparisons in a row that have ended with such failures.
     failed_runs: u32,
     pub(super) skipped_versions: u64,
+    pub(super) skipped_encrypted: u64,
 }
 
 /// Identifies one write of the replication rules. Events may have been missed between two writes, even of equal rules.
@@ -98,17 +97,34 @@ impl State {
         serde_json::from_slice(settings.row.document(REPLICATION_STATE)?).ok()
     }
 
-    /// Starts a comparison, in place of any that is under way. It finds the unnamed failures again.
+    /// The stored state, if it belongs to the present rules.
+    pub(super) fn current(settings: &Settings) -> Option<Self> {
+        Self::stored(settings).filter(|state| state.rules == rules_id(settings))
+    }
+
+    /// Forgets what is known about the replica, and starts the first copy again.
+    pub(super) fn start_over(&mut self, now_ms: u64) {
+        (self.compared_ms, self.may_prune, self.is_used, self.extra) = (None, false, false, 0);
+        self.begin(Reason::ReplicaLost, now_ms);
+    }
+
+    /// Whether nothing has been compared or sent since [`State::start_over`].
+    pub(super) fn is_starting_over(&self) -> bool {
+        let comparison = self.comparison.as_ref().filter(|comparison| comparison.position.is_none());
+        !self.is_used && comparison.is_some_and(|comparison| comparison.reason == Reason::ReplicaLost)
+    }
+
+    /// Starts a comparison, in place of any that is under way. It finds the unnamed failures and the SSE-C objects again.
     pub(super) fn begin(&mut self, reason: Reason, now_ms: u64) {
         self.run += 1;
         self.comparison =
             Some(Comparison { reason, started_ms: now_ms, position: None, objects: 0, extra: 0 });
-        (self.is_written, self.unnamed, self.has_unnamed_retries) = (false, 0, false);
+        (self.is_written, self.unnamed, self.skipped_encrypted) = (false, 0, 0);
     }
 
     pub(super) fn end(&mut self, extra: u64, now_ms: u64) {
         (self.comparison, self.compared_ms, self.extra) = (None, Some(now_ms), extra);
-        self.failed_runs = if self.has_unnamed_retries { self.failed_runs.saturating_add(1) } else { 0 };
+        self.failed_runs = if self.unnamed > 0 { self.failed_runs.saturating_add(1) } else { 0 };
     }
 
     /// The reason to begin a comparison now, if there is one.
@@ -116,28 +132,27 @@ impl State {
         // The distance in either direction, so that a clock that was wrong does not postpone it for years.
         let age_ms = self.compared_ms.filter(|_| self.comparison.is_none())?.abs_diff(now_ms);
         let retry_ms = MINUTE_MS.saturating_mul(2_u64.saturating_pow(self.failed_runs)).min(DAY_MS);
-        if self.has_unnamed_retries && age_ms >= retry_ms {
+        if self.unnamed > 0 && age_ms >= retry_ms {
             return Some(Reason::Retry);
         }
         (self.is_written && age_ms >= WEEK_MS).then_some(Reason::Weekly)
     }
 
-    pub(super) fn add_failure(&mut self, key: &str, reason: &str, is_retried: bool) {
-        let failure = Failure { reason: reason.chars().take(MAX_REASON).collect(), is_retried };
+    pub(super) fn add_failure(&mut self, key: &str, reason: &str) {
         // A store's message may differ in each response, and must not cause a write for each retry.
-        if let Some(known) = self.failed.get_mut(key) {
-            if known.is_retried != is_retried {
-                *known = failure;
-            }
+        if self.has_failure(key) {
             return;
         }
-        let bytes: usize = self.failed.iter().map(|(key, failure)| key.len() + failure.reason.len()).sum();
+        let bytes: usize = self.failed.iter().map(|(key, reason)| key.len() + reason.len()).sum();
         if self.failed.len() < MAX_NAMED && bytes < MAX_NAMED_BYTES {
-            self.failed.insert(key.to_owned(), failure);
+            self.failed.insert(key.to_owned(), reason.chars().take(MAX_REASON).collect());
         } else {
             self.unnamed += 1;
-            self.has_unnamed_retries |= is_retried;
         }
+    }
+
+    pub(super) fn has_failure(&self, key: &str) -> bool {
+        self.failed.contains_key(key)
     }
 
     pub(super) fn clear_failure(&mut self, key: &str) {
@@ -145,7 +160,7 @@ impl State {
     }
 
     pub(super) fn keys_to_retry(&self) -> Vec<String> {
-        self.failed.iter().filter(|(_, failure)| failure.is_retried).map(|(key, _)| key.clone()).collect()
+        self.failed.keys().cloned().collect()
     }
 
     fn status(self) -> ReplicationStatus {
@@ -155,8 +170,9 @@ impl State {
             }),
             compared_ms: self.compared_ms,
             failed: self.failed.len() as u64 + self.unnamed,
-            failures: self.failed.iter().map(|(key, failure)| format!("{key}: {}", failure.reason)).collect(),
+            failures: self.failed.iter().map(|(key, reason)| format!("{key}: {reason}")).collect(),
             skipped_versions: self.skipped_versions,
+            skipped_encrypted: self.skipped_encrypted,
             extra: self.extra,
         }
     }
@@ -183,13 +199,15 @@ pub struct ReplicationStatus {
     pub failures: Vec<String>,
     /// Noncurrent versions that could not be sent, and are not retried.
     pub skipped_versions: u64,
+    /// Times that an SSE-C object was skipped since the last comparison began.
+    pub skipped_encrypted: u64,
     /// Objects that are only in the replica, and are not deleted although the rules replicate deletions.
     pub extra: u64,
 }
 
 /// The status of a bucket's replication under its present rules.
 pub fn status(settings: &Settings) -> ReplicationStatus {
-    State::stored(settings).filter(|state| state.rules == rules_id(settings)).unwrap_or_default().status()
+    State::current(settings).unwrap_or_default().status()
 }
 
 #[cfg(test)]
@@ -218,22 +236,22 @@ mod tests {
     #[test]
     fn failures_that_cannot_be_named_are_retried_by_a_comparison() {
         let mut state = compared();
-        for number in 0..100 {
-            state.add_failure(&format!("{number}"), "SSE-C", false);
+        for number in 0..MAX_NAMED {
+            state.add_failure(&format!("{number}"), "403");
         }
-        assert_eq!((state.due(WEEK_MS), state.keys_to_retry()), (None, vec![]));
-        state.add_failure("refused", "403", true);
+        assert_eq!((state.due(WEEK_MS), state.keys_to_retry().len()), (None, MAX_NAMED));
+        state.add_failure("refused", "403");
         assert_eq!((state.due(0), state.due(MINUTE_MS)), (None, Some(Reason::Retry)));
         state.clear_failure("0");
         let status = state.status();
-        assert_eq!((status.failed, status.failures.len()), (100, MAX_NAMED - 1));
+        assert_eq!((status.failed, status.failures.len()), (MAX_NAMED as u64, MAX_NAMED - 1));
     }
 
     #[test]
     fn the_record_fits_a_setting_whatever_the_keys() {
         let mut state = compared();
         for number in 0..100 {
-            state.add_failure(&format!("{number}{}", "\u{1}".repeat(1020)), &"\u{1}".repeat(9999), true);
+            state.add_failure(&format!("{number}{}", "\u{1}".repeat(1020)), &"\u{1}".repeat(9999));
         }
         assert!(serde_json::to_vec(&state).unwrap().len() < MAX_SETTING / 2);
     }

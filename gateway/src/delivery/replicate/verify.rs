@@ -1,6 +1,9 @@
 //! Verifies a bucket against its replica, one page for each call. It reads both sides anew, and changes nothing.
 
+use super::probe::is_bucket_missing;
 use super::scan::{self, Page, Position};
+use super::send::{LEADING_SLASH, is_ambiguous};
+use super::state::State;
 use crate::domain::{Bucket, DomainError, Gateway};
 use crate::limits::FAN_OUT;
 use crate::migration::copier::{Copier, Difference, is_unchanged};
@@ -14,6 +17,10 @@ enum Verdict {
     /// A client has changed the key since it was listed.
     Changed,
     Extra,
+    /// Only in the replica, although replication should have deleted it.
+    NotDeleted,
+    /// A difference that replication cannot avoid.
+    Warning(&'static str),
     Missing,
     Different(String),
 }
@@ -42,18 +49,27 @@ pub async fn verify(
         return Err(invalid(format!("the target `{name}` is not an S3 store that the bucket may use")));
     };
     let to = store.bucket(rules.destination());
-    let other = gateway.overlay.connect(&to)?;
-    let verifier = Verifier { copier: Copier::new(gateway, bucket, to, other), rules, is_deep };
+    let other = gateway.overlay.connect_replica(&to)?;
+    let settings = gateway.control.read_settings(bucket.id()).await?;
+    let may_prune = State::current(&settings).is_some_and(|state| state.may_prune);
+    let verifier = Verifier { copier: Copier::new(gateway, bucket, to, other), rules, is_deep, may_prune };
     let position = after.as_deref().map_or(Ok(Position::REPLICA), serde_json::from_str);
-    verifier
-        .page(&position.map_err(|_| invalid("`after` must be the `next` of the previous response"))?)
-        .await
+    let position = position.map_err(|_| invalid("`after` must be the `next` of the previous response"))?;
+    match verifier.page(&position).await {
+        Err(error) if is_bucket_missing(&error) => Err(invalid(format!(
+            "the destination bucket `{}` does not exist in the other store. Create it, and all objects are copied again",
+            verifier.rules.destination()
+        ))),
+        result => result,
+    }
 }
 
 struct Verifier {
     copier: Copier,
     rules: Replication,
     is_deep: bool,
+    /// See [`State::may_prune`].
+    may_prune: bool,
 }
 
 impl Verifier {
@@ -78,6 +94,11 @@ impl Verifier {
                 Verdict::Same => found.same += 1,
                 Verdict::Changed => found.changed += 1,
                 Verdict::Extra => found.extra += 1,
+                Verdict::NotDeleted => {
+                    found.extra += 1;
+                    found.different.push(format!("{key}: it should have been deleted in the replica"));
+                }
+                Verdict::Warning(what) => found.warnings.push(format!("{key}: {what}")),
                 Verdict::Missing => found.missing.push(key),
                 Verdict::Different(how) => found.different.push(format!("{key}: {how}")),
             }
@@ -86,23 +107,34 @@ impl Verifier {
     }
 
     async fn only_in_replica(&self, key: &str) -> Result<Verdict, DomainError> {
-        if self.rules.for_key(key) != Some(Replicated::WritesAndDeletions) {
+        if !self.may_prune || self.rules.for_key(key) != Some(Replicated::WritesAndDeletions) {
             return Ok(Verdict::Extra);
         }
         Ok(match self.copier.head(key).await? {
             Some(_) => Verdict::Changed,
-            None => Verdict::Different("it is only in the replica".into()),
+            None => Verdict::NotDeleted,
         })
     }
 
     async fn object(&self, key: &str) -> Result<Verdict, DomainError> {
         let Some(head) = self.copier.head(key).await? else { return Ok(Verdict::Changed) };
+        if matches!(head.verified_key(), Err(DomainError::CustomerKeyMissing)) {
+            return Ok(Verdict::Warning("SSE-C objects are not replicated"));
+        }
+        if is_ambiguous(&*self.copier.other, key).await? {
+            return Ok(Verdict::Different(format!("it is not sent, because {LEADING_SLASH}")));
+        }
         let compare = async {
             Ok::<_, DomainError>(match self.copier.difference(key, &head).await? {
-                None if !self.is_deep || self.copier.has_same_bytes(key, &head.version).await? => {
-                    Verdict::Same
+                None | Some(Difference::NoRedirect)
+                    if self.is_deep && !self.copier.has_same_bytes(key, &head.version).await? =>
+                {
+                    Verdict::Different("the contents differ".into())
                 }
-                None => Verdict::Different("the contents differ".into()),
+                None => Verdict::Same,
+                Some(Difference::NoRedirect) => {
+                    Verdict::Warning("the copy is equal, but the store has not kept its website redirect")
+                }
                 Some(Difference::Missing) => Verdict::Missing,
                 Some(Difference::Content) => Verdict::Different("the size or the ETag differs".into()),
                 Some(Difference::Header(name)) => Verdict::Different(format!("the header {name} differs")),

@@ -2,7 +2,7 @@
 //!
 //! A cursor is advanced only up to the oldest unfinished event, and only after the state that records the gaps and failures before it.
 
-use super::probe::{describe, probe};
+use super::probe::{describe, is_bucket_missing, probe};
 use super::queue::{Job, Queue, Retry, backoff};
 use super::send::{Progress, Replica, is_about_object};
 use super::state::{Reason, State, rules_id};
@@ -142,17 +142,25 @@ impl<'a> Worker<'a> {
         result: Result<T, DomainError>,
     ) -> Option<T> {
         let failures = {
-            let errors = &mut self.shared.lock().errors;
+            let Shared { errors, state, .. } = &mut *self.shared.lock();
             let before = errors.remove(&activity).map_or(0, |(failures, _)| failures);
             let error = match result {
                 Ok(value) => return Some(value),
                 Err(error) => error,
             };
+            self.note_missing_bucket(state, &error);
             errors.insert(activity, (before.saturating_add(1), describe(self.subscription, &error)));
             before.saturating_add(1)
         };
         sleep(backoff(failures)).await;
         None
+    }
+
+    /// A bucket that is created again lacks everything that was sent. The comparison fails and waits until it exists.
+    fn note_missing_bucket(&self, state: &mut State, error: &DomainError) {
+        if is_bucket_missing(error) {
+            state.start_over(self.subscription.env.wall_millis());
+        }
     }
 
     async fn read_feed(&self, shard: Shard, cursor: Cursor) {
@@ -171,7 +179,9 @@ impl<'a> Worker<'a> {
                 shared.state.begin(Reason::Gap, env.wall_millis());
             }
             for event in batch.events {
-                let Some(job) = job_for(&self.replica.rules, &event) else { continue };
+                // Deleting an object that could not be sent clears its failure, also where deletions are not replicated.
+                let retry = || shared.state.has_failure(&event.change.key).then(Job::default);
+                let Some(job) = job_for(&self.replica.rules, &event).or_else(retry) else { continue };
                 let before = Cursor { date: event.date.saturating_sub(1), ..batch.cursor };
                 shared.queue.add(
                     event.change.key,
@@ -233,8 +243,16 @@ impl<'a> Worker<'a> {
         let Err(error) = result else {
             queue.finish(key, progress.has_written, now);
             state.clear_failure(key);
+            state.is_used = true;
             return;
         };
+        if matches!(error, DomainError::CustomerKeyMissing) {
+            queue.finish(key, false, now);
+            state.clear_failure(key);
+            state.skipped_encrypted += 1;
+            return;
+        }
+        self.note_missing_bucket(state, &error);
         if is_about_object(&error) {
             queue.finish(key, false, now);
         } else {
@@ -247,7 +265,7 @@ impl<'a> Worker<'a> {
             state.skipped_versions += versions.saturating_sub(1);
         }
         tracing::warn!(bucket, key, %error, "cannot replicate an object; the others continue");
-        state.add_failure(key, &error.to_string(), !matches!(error, DomainError::CustomerKeyMissing));
+        state.add_failure(key, &error.to_string());
     }
 
     async fn retry_failed(&self) {
