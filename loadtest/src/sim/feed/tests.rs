@@ -1,6 +1,6 @@
 //! Staged situations that random runs seldom meet. Each ends well without its planted bug, and badly with it.
 
-use super::Consumers;
+use super::{Consumers, stored};
 use crate::sim::clients::{BUCKET, Site};
 use crate::sim::knobs::{FeedKnobs, Knobs};
 use crate::sim::net::Link;
@@ -8,6 +8,7 @@ use crate::sim::options::Bug;
 use crate::sim::quiet::on_a_changed_cluster;
 use crate::sim::world::{World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
+use hayloft_common::schema::feed::FeedRow;
 use hayloft_gateway::domain::{Reader, Shard};
 use std::time::Duration;
 
@@ -87,8 +88,8 @@ async fn hold_a_layout_change(world: &World) -> Vec<Link> {
 }
 
 /// A reader seals a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
-/// behind that date writes. Returns the keys that the reader gets afterwards.
-async fn sealed_during_a_layout_change(site: Site) -> Vec<String> {
+/// behind that date writes. Returns how many new nodes got the seal from the reader, and the keys that it reads afterwards.
+async fn sealed_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     let (world, front) = (&site.world, site.world.front(0).unwrap());
     let phase = || front.membership.cluster().layout().phase;
     let bucket = front.gateway.control.resolve(BUCKET).await.unwrap();
@@ -98,13 +99,16 @@ async fn sealed_during_a_layout_change(site: Site) -> Vec<String> {
     assert!(site.put("t", 0, "ahead", 1, 0).await);
     keys_until(&mut reader, "ahead").await;
     assert_eq!(phase(), Phase::Introduced);
+    let rows: Vec<FeedRow> =
+        (3..6).flat_map(|host| stored::rows(world, bucket.id(), host).unwrap()).collect();
+    let sealed = rows.iter().filter_map(FeedRow::marks).filter(|marks| marks.sealed > 0).count();
     world.network.heal(&links);
     wait_until(|| phase() == Phase::Stable).await;
     tokio::time::sleep(5 * SECOND).await;
     assert!(site.put("t", 1, "behind", 1, 0).await);
     tokio::time::sleep(5 * SECOND).await;
     assert!(site.put("t", 0, "last", 1, 0).await);
-    keys_until(&mut reader, "last").await
+    (sealed, keys_until(&mut reader, "last").await)
 }
 
 #[test]
@@ -117,6 +121,9 @@ fn a_seal_must_reach_the_new_nodes_of_a_layout_change() {
         let clocks = [Duration::from_hours(1), Duration::ZERO];
         on_a_changed_cluster((bug, &clocks, true), change, sealed_during_a_layout_change)
     };
-    assert_eq!(run(None), ["behind", "last"]);
-    assert_eq!(run(Some(Bug::SealOldSetOnly)), ["last"]);
+    let (sealed, keys) = run(None);
+    assert!(sealed >= 2, "only {sealed} new nodes have the seal");
+    assert_eq!(keys, ["behind", "last"]);
+    // Whether an event is then lost depends on whether the nodes copy the seal before the write arrives.
+    assert_eq!(run(Some(Bug::SealOldSetOnly)).0, 0);
 }

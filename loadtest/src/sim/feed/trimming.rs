@@ -64,7 +64,7 @@ pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
 
 /// The most events that a node has of one shard.
 fn largest_shard(shared: &Shared, host: usize) -> anyhow::Result<Option<u64>> {
-    let mut rows = stored::rows(shared, host)?;
+    let mut rows = stored::rows(&shared.site.world, shared.bucket.id(), host)?;
     rows.retain(|row| matches!(row.entry, FeedEntry::Event { .. }));
     Ok(rows.chunk_by(|a, b| a.shard == b.shard).map(|events| events.len() as u64).max())
 }
