@@ -235,6 +235,16 @@ def test_writes_while_notifications_are_off_are_not_sent_later(
     assert hook.keys() == {"first", "last"}
 
 
+def test_emptying_and_deleting_a_bucket_at_once_loses_no_event(s3: Any, bucket: str, hook: Receiver) -> None:
+    configure(s3, bucket, queue(bucket))
+    put(s3, bucket, "a", "b")
+    wait_for(lambda: len(hook.records()) >= 2)
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "a"}, {"Key": "b"}]})
+    s3.delete_bucket(Bucket=bucket)
+    removals = [record for record in hook.records() if record["eventName"] == "ObjectRemoved:Delete"]
+    assert {record["s3"]["object"]["key"] for record in removals} == {"a", "b"}
+
+
 def test_a_backlog_waits_for_a_receiver_that_is_down(cluster: Cluster, s3: Any, bucket: str, hook: Receiver) -> None:
     configure(s3, bucket, queue(bucket))
     hook.respond = lambda _: None

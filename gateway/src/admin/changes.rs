@@ -280,12 +280,15 @@ impl Admin {
         Some(format!("{verb} the target \"{name}\"{force}{}", target_details(body, &buckets)))
     }
 
-    /// What the deletion of a bucket drops from its feed; empty if nothing, or if the feed cannot be read.
+    /// The backlog that the deletion of a bucket may drop; empty if there is none, or if the feed cannot be read.
     async fn dropped_events(&self, id: BucketId) -> String {
         let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
         details(subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
             let about = if subscriber.backlog_capped { "more than " } else { "" };
-            format!("dropped {about}{} events for the target \"{}\"", subscriber.backlog, subscriber.target)
+            format!(
+                "{about}{} events were still waiting for the target \"{}\"",
+                subscriber.backlog, subscriber.target
+            )
         }))
     }
 
