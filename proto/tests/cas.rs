@@ -231,9 +231,10 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
     let row = alias("name", stamp, 1);
     world.until(|world| world.holders(&row) == [1, 2, 3]).await;
-    for node in &world.nodes[..3] {
-        assert_eq!((node.calls(PrepareRow::METHOD), node.calls(AcceptRow::METHOD)), (1, 1));
-    }
+    // The last prepare is cancelled once a quorum has promised, and may never arrive.
+    let prepares: Vec<usize> = world.nodes[..3].iter().map(|node| node.calls(PrepareRow::METHOD)).collect();
+    assert!(prepares.iter().all(|calls| *calls <= 1) && prepares.iter().sum::<usize>() >= 2, "{prepares:?}");
+    assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
     let failed = world.create(2).await;
     assert_eq!((failed.end, failed.row), (End::Failed, Some(row.clone())));
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
