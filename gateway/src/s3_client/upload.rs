@@ -38,7 +38,7 @@ enum Completion {
     Done {
         etag: Option<String>,
     },
-    /// The store does not accept parts of these sizes.
+    /// The store does not accept parts of these sizes, or any parts.
     PartsRefused(DomainError),
 }
 
@@ -245,7 +245,11 @@ impl S3Bucket {
     ) -> Result<Completion, DomainError> {
         let headers = [headers, &[("content-length", "0")]].concat();
         let create = Call { method: Method::POST, key, query: &[("uploads", "")], headers: &headers };
-        let id = reply::upload_id(&self.http.written(self.http.ask(&create).await?)?.body)?;
+        let created = self.http.ask(&create).await?;
+        if created.status == http::StatusCode::NOT_IMPLEMENTED {
+            return Ok(Completion::PartsRefused(self.http.refusal(&created)));
+        }
+        let id = reply::upload_id(&self.http.written(created)?.body)?;
         let done = self.fill_upload(key, &id, prepared).await;
         if !matches!(done, Ok(Completion::Done { .. })) {
             let abort = Call { method: Method::DELETE, key, query: &[("uploadId", &id)], headers: &[] };
