@@ -160,10 +160,9 @@ impl Shared {
             let Some(from) = port_of(&peer) else { continue };
             let (shared, front) = (self.clone(), front.clone());
             self.env.spawn("link", async move {
-                let this = shared.clone();
                 // A caller that nobody owns any more is dead: its connection goes as `stream` does.
-                let caller = shared.env.run_blocking(move || this.owners.find(&this.dir, from, port)).await;
-                if let Ok(Some(caller)) = caller {
+                let caller = shared.owners.find(&shared.env, &shared.dir, from, port).await;
+                if let Some(caller) = caller {
                     shared.join(stream, caller, front).await;
                 }
             });

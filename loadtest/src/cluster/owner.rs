@@ -3,10 +3,11 @@
 //! Daemons on loopback all come from 127.0.0.1, and dial from any port. Needs no rights beyond those over one's own
 //! processes. A process that is gone by the time of the question has no answer.
 
-use parking_lot::Mutex;
+use hayloft_common::env::Env;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Mutex;
 
 /// The local and the remote port of a connection.
 type Ports = (u16, u16);
@@ -16,20 +17,23 @@ type Ports = (u16, u16);
 #[derive(Default)]
 pub(super) struct Owners {
     scans_begun: AtomicU64,
-    /// The number of the latest scan, and its result.
+    /// The number of the latest scan, and its result. The lock is fair and its waiters need no thread, so every caller is
+    /// answered within two scans. Callers queued for the blocking pool would each start a scan of their own.
     latest: Mutex<(u64, BTreeMap<Ports, String>)>,
 }
 
 impl Owners {
     /// The name of the daemon under the cluster directory `dir` that holds the connection from port `from` to port
-    /// `to`, both on this machine. Blocking: some milliseconds.
-    pub(super) fn find(&self, dir: &Path, from: u16, to: u16) -> Option<String> {
+    /// `to`, both on this machine.
+    pub(super) async fn find(&self, env: &Env, dir: &Path, from: u16, to: u16) -> Option<String> {
         // A scan that began earlier may show a former connection between the same ports.
         let outdated = self.scans_begun.load(Ordering::SeqCst);
-        let mut latest = self.latest.lock();
+        let mut latest = self.latest.lock().await;
         if latest.0 <= outdated {
             let number = self.scans_begun.fetch_add(1, Ordering::SeqCst) + 1;
-            *latest = (number, scan(dir)?);
+            let dir = dir.to_owned();
+            let owners = env.run_blocking(move || scan(&dir)).await.ok().flatten()?;
+            *latest = (number, owners);
         }
         latest.1.get(&(from, to)).cloned()
     }
@@ -87,6 +91,15 @@ mod tests {
         assert_eq!(found[Path::new("socket:[4242]")], (0xC001, 0x1F90));
         assert_eq!(found[Path::new("socket:[77]")], (0xC002, 0x1F90));
         assert_eq!(found.len(), 2, "a closed socket has no owner");
+    }
+
+    #[tokio::test]
+    async fn concurrent_callers_share_scans() {
+        let (env, owners) = (Env::real(), Owners::default());
+        let dir = Path::new("/d/data");
+        futures::future::join_all((1..=2000).map(|from| owners.find(&env, dir, from, 1))).await;
+        let scans = owners.scans_begun.load(Ordering::SeqCst);
+        assert!((1..10).contains(&scans), "{scans} scans for 2,000 callers");
     }
 
     #[test]
