@@ -7,13 +7,12 @@ use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLO
 use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
-/// Blocks of one upload that are on their way to the storage nodes at once.
-pub const PUT_BLOCKS_IN_FLIGHT: usize = 3;
+/// Blocks that one upload may always have in flight. Over distance its window is larger (`common::window`).
+pub const MIN_PUT_WINDOW: usize = 3;
 /// Blocks of one version that are read and stored again at once, because a new reference alone would not make them safe.
 pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;
-/// Blocks of one download that are fetched ahead of the client, the one being sent included. With 1 MiB blocks
-/// it fills 160 Mbit/s at 200 ms of round trip for one stream.
-pub const GET_BLOCKS_AHEAD: usize = 4;
+/// Blocks that one download may always fetch ahead of its client, the one being sent included. Over distance its window is larger.
+pub const MIN_GET_WINDOW: usize = 4;
 /// Work on no more bytes than this is done in line: handing it to another thread and back costs as much.
 pub const IN_LINE_BYTES: usize = 64 << 10;
 /// Blocks that may wait for one upload's digests.
@@ -81,7 +80,7 @@ pub const K2V_POLL_MEMORY: usize = 4 << 10;
 pub const K2V_INDEX_PAGE: usize = 1000;
 pub const MAX_K2V_INDEX_PAGE: usize = 10_000;
 
-const _: () = assert!(DIGEST_QUEUE >= 1 && PUT_BLOCKS_IN_FLIGHT >= 1 && GET_BLOCKS_AHEAD >= 1);
+const _: () = assert!(DIGEST_QUEUE >= 1 && MIN_PUT_WINDOW >= 1 && MIN_GET_WINDOW >= 1);
 const _: () = assert!(PART_MEMORY_BLOCKS >= MAX_ROW_BLOCKS);
 
 /// What the domain layer reads of the configuration.

@@ -3,8 +3,10 @@
 //!
 //! The end that dialled calls, the other answers. Guarantees:
 //! - a body's bytes arrive in order and complete, or the stream fails;
-//! - at most the granted window of a body is on the way; small frames go before data, and the data of
-//!   several streams take turns, one data frame each;
+//! - at most the granted window of a body is on the way; small frames go before data;
+//! - data frames go alternately to the oldest stream and to the one with the least to send. So blocks of one size
+//!   arrive one after another, a small body overtakes them, and none starves. With equal turns, the blocks of a
+//!   window would all end together, and the link would be idle until the next ones are requested;
 //! - what the peer must never do is a [`Violation`], after which the connection has to be closed;
 //! - frames about a stream that has just ended are ignored: they crossed its end on the way.
 //!
@@ -113,7 +115,10 @@ pub struct Conn {
     arriving: u32,
     small: VecDeque<Frame>,
     small_bytes: usize,
+    /// Streams that can send data, oldest first.
     ready: VecDeque<u32>,
+    /// Whether the next data frame is the shortest body's, not the oldest one's.
+    is_turn_of_shortest: bool,
     wanted: VecDeque<u32>,
     pongs: usize,
     finished: Vec<u32>,
@@ -121,6 +126,8 @@ pub struct Conn {
 
 /// More credit than any sane peer grants for one stream.
 const CREDIT_CAP: u64 = 1 << 40;
+/// The shortest body is sought among this many of the oldest, which bounds the work for one frame.
+const MAX_OVERTAKEN: usize = 128;
 
 impl Conn {
     pub fn new(end: End, settings: Settings) -> Self {
@@ -133,6 +140,7 @@ impl Conn {
             small: VecDeque::new(),
             small_bytes: 0,
             ready: VecDeque::new(),
+            is_turn_of_shortest: false,
             wanted: VecDeque::new(),
             pongs: 0,
             finished: Vec::new(),
@@ -389,14 +397,14 @@ impl Conn {
         Ok(())
     }
 
-    /// The next frame to write: small ones first, then the streams' data in turn.
+    /// The next frame to write: small ones first, then data.
     pub fn pop(&mut self) -> Option<Frame> {
         if let Some(frame) = self.small.pop_front() {
             self.small_bytes -= small_size(&frame);
             self.pongs -= usize::from(matches!(frame, Frame::Pong(_)));
             return Some(frame);
         }
-        while let Some(stream) = self.ready.pop_front() {
+        while let Some((position, stream)) = self.take_ready() {
             let Some(body) = self.streams.get_mut(&stream).and_then(|s| s.outgoing.as_mut()) else {
                 continue;
             };
@@ -423,11 +431,24 @@ impl Conn {
                 self.wanted.push_back(stream);
             } else if body.credit > 0 {
                 body.ready = true;
-                self.ready.push_back(stream);
+                self.ready.insert(position, stream);
             }
+            self.is_turn_of_shortest = !self.is_turn_of_shortest;
             return Some(Frame::Data { stream, end, bytes });
         }
         None
+    }
+
+    /// Takes the stream whose turn it is out of `ready`, and returns it with the position that it had.
+    fn take_ready(&mut self) -> Option<(usize, u32)> {
+        let queued = |stream: u32| -> usize {
+            let body = self.streams.get(&stream).and_then(|s| s.outgoing.as_ref());
+            body.map_or(0, |body| body.queue.iter().map(Bytes::len).sum())
+        };
+        let candidates = if self.is_turn_of_shortest { MAX_OVERTAKEN } else { 1 };
+        let oldest = self.ready.iter().take(candidates).enumerate();
+        let (position, _) = oldest.min_by_key(|(_, stream)| queued(**stream))?;
+        Some((position, self.ready.remove(position)?))
     }
 
     fn finish_outgoing(&mut self, stream: u32) {

@@ -196,10 +196,10 @@ fn one_body_alone_is_granted_the_whole_budget_and_a_short_one_no_credit_at_all()
 }
 
 #[test]
-fn small_frames_go_first_and_streams_take_turns() {
+fn small_frames_go_first_and_a_short_body_alternates_with_the_oldest() {
     let mut caller = Conn::new(End::Caller, settings(1000, 10));
     let (a, b) = (caller.open(request(Some(Follows(None)))), caller.open(request(Some(Follows(None)))));
-    caller.push_data(a, vec![1; 30].into(), true);
+    caller.push_data(a, vec![1; 50].into(), true);
     caller.push_data(b, vec![2; 20].into(), true);
     caller.pop();
     caller.pop();
@@ -213,6 +213,18 @@ fn small_frames_go_first_and_streams_take_turns() {
     caller.ping(1);
     assert_eq!(caller.pop(), Some(Frame::Ping(1)));
     assert!(matches!(caller.pop(), Some(Frame::Data { stream, .. }) if stream == a));
+}
+
+#[test]
+fn bodies_of_one_size_are_sent_one_after_another() {
+    let mut caller = Conn::new(End::Caller, settings(1000, 10));
+    for _ in 0..3 {
+        let stream = caller.open(request(Some(Follows(None))));
+        caller.push_data(stream, vec![0; 30].into(), true);
+    }
+    let of_data = |frame| if let Frame::Data { stream, .. } = frame { Some(stream) } else { None };
+    let streams: Vec<u32> = frames_of(&mut caller).into_iter().filter_map(of_data).collect();
+    assert_eq!(streams, [1, 1, 1, 2, 2, 2, 3, 3, 3]);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //!
 //! The nearest replica is called first, and the next one when it fails, returns corrupt data, has only a fragment, or is slow. Layout changes
 //! are followed as in [`crate::fanout`].
+//!
+//! Time that a block waits behind earlier blocks from the same node does not count as slow: a duplicate would only take their bandwidth.
 
 use crate::calls::{Call, start};
 use crate::cluster::Cluster;
@@ -25,6 +27,7 @@ use std::time::Duration;
 /// The least wait for a second fragment before a third is requested. It crosses an uplink that is usually busy with the same download, and
 /// a duplicate would halve the rate.
 const FRAGMENT_HEDGE: Duration = Duration::from_secs(2);
+const ONLY_A_FRAGMENT: &str = "it has only one fragment of the block";
 
 /// A valid reply, and the nodes that reported or returned a bad copy. The caller should notify those nodes.
 pub struct GoodReply<T> {
@@ -83,7 +86,7 @@ async fn gather<M: Message, T>(
     max_body: usize,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
 ) -> Result<GoodReply<T>, FanoutError> {
-    let message = Arc::new(message);
+    let (message, began) = (Arc::new(message), cluster.env().now());
     for tries in 1..=MAX_EPOCH_RETRIES {
         let layout = cluster.layout();
         let mut waiting = candidates(cluster, &layout, place).ok_or(FanoutError::NoLayout)?;
@@ -102,7 +105,7 @@ async fn gather<M: Message, T>(
             // Biased, so that a ready result wins over the timer. The timer cannot starve, because any result ends the wait.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
-                () = tokio::time::sleep(hedge_delay), if !waiting.is_empty() => {
+                () = until_overdue(cluster, asked.last().copied(), began, hedge_delay), if !waiting.is_empty() => {
                     if let Some(node) = waiting.pop() {
                         let is_silent = |node: &&NodeId| errors.iter().all(|(other, _)| other != *node);
                         asked.iter().filter(is_silent).for_each(|node| cluster.suspect(*node));
@@ -113,13 +116,13 @@ async fn gather<M: Message, T>(
                 }
             };
             let Some((node, result)) = next else { continue };
+            if result.as_ref().is_ok_and(|(_, body)| !body.is_empty()) {
+                cluster.pool().block_arrived(node, began);
+            }
             match result.and_then(|(reply, body)| check(&reply, body)) {
                 Ok(Some(value)) => return Ok(GoodReply { value, bad }),
                 Ok(None) => {
-                    errors.push((
-                        node,
-                        RpcError::remote(RemoteCode::NotFound, "it has only one fragment of the block"),
-                    ));
+                    errors.push((node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT)));
                     least_wait = FRAGMENT_HEDGE;
                     spread(cluster, &place, &mut waiting);
                     // A slow node that was asked earlier must not be the only hope for the second fragment.
@@ -130,9 +133,7 @@ async fn gather<M: Message, T>(
                 }
                 Err(error) => {
                     moves.note(cluster, node, &error).await;
-                    let may_lack = layout.minimum_share(node, layout.partition_of(&place)) == Share::Nothing
-                        && matches!(error, RpcError::Remote { code: RemoteCode::NotFound, .. });
-                    if error.is_bad_copy() && !may_lack {
+                    if needs_repair(&layout, &place, node, &error) {
                         bad.push(node);
                     }
                     errors.push((node, error));
@@ -147,6 +148,26 @@ async fn gather<M: Message, T>(
         }
     }
     Err(FanoutError::LayoutMoving)
+}
+
+/// Whether `error` shows that `node` has a bad copy, or lacks one that it should have.
+fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcError) -> bool {
+    let may_lack = layout.minimum_share(node, layout.partition_of(place)) == Share::Nothing
+        && matches!(error, RpcError::Remote { code: RemoteCode::NotFound, .. });
+    error.is_bad_copy() && !may_lack
+}
+
+/// Completes when `delay` has passed since the call, and since `node` last delivered a block that was requested no later than `requested`.
+/// Later requests do not count, so a block that hangs on one disk is hedged while the node's other disks deliver.
+async fn until_overdue(cluster: &Cluster, node: Option<NodeId>, requested: Duration, delay: Duration) {
+    let (mut wait, mut seen) = (delay, None);
+    while !wait.is_zero() {
+        tokio::time::sleep(wait).await;
+        let arrival = node.and_then(|node| cluster.pool().last_arrival(node, requested));
+        let Some(at) = arrival.filter(|at| Some(*at) != seen) else { return };
+        seen = arrival;
+        wait = (at + delay).saturating_sub(cluster.env().now());
+    }
 }
 
 /// Orders the nodes that are up by the block instead of by distance, best last, so that a download uses all their uplinks.

@@ -25,6 +25,7 @@ pub mod cluster;
 pub mod conn;
 mod connections;
 mod counted;
+pub mod distance;
 pub mod error;
 pub mod fanout;
 pub mod feed;

@@ -2,7 +2,13 @@
 //! lock around a few numbers, held for some instructions.
 
 use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::time::Duration;
+
+/// Pings over which the shortest round trip is kept: those of one to three minutes.
+const MIN_RTT_SAMPLES: usize = 64;
+/// Arrivals of blocks that are remembered.
+const MAX_ARRIVALS: usize = 256;
 
 /// A peer's standing at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -11,6 +17,8 @@ pub struct PeerStats {
     pub connected: bool,
     /// Smoothed round-trip time of pings (RFC 6298's weights).
     pub srtt: Option<Duration>,
+    /// The shortest round trip of recent pings, which is that of the path without queues.
+    pub min_rtt: Option<Duration>,
     /// About the 95th percentile of how long small calls take of late, the peer's work included.
     pub p95: Option<Duration>,
     /// When anything was last heard ([`hayloft_common::env::Env::now`]'s time).
@@ -29,6 +37,9 @@ struct Numbers {
     links: u32,
     mean: f64,
     deviation: f64,
+    round_trips: VecDeque<Duration>,
+    /// When blocks were requested and when they arrived. Both ascend: an arrival replaces those that were requested no earlier.
+    arrivals: VecDeque<(Duration, Duration)>,
 }
 
 /// Collects a peer's numbers.
@@ -71,6 +82,26 @@ impl PeerMeter {
             None => sample,
             Some(srtt) => (srtt * 7 + sample) / 8,
         });
+        if numbers.round_trips.len() == MIN_RTT_SAMPLES {
+            numbers.round_trips.pop_front();
+        }
+        numbers.round_trips.push_back(sample);
+        numbers.stats.min_rtt = numbers.round_trips.iter().min().copied();
+    }
+
+    pub(crate) fn block_arrived(&self, requested: Duration, now: Duration) {
+        let mut numbers = self.0.lock();
+        let earlier = numbers.arrivals.partition_point(|arrival| arrival.0 < requested);
+        numbers.arrivals.truncate(earlier);
+        if earlier == MAX_ARRIVALS {
+            numbers.arrivals.pop_front();
+        }
+        numbers.arrivals.push_back((requested, now));
+    }
+
+    /// When a block last arrived that was requested no later than `requested`.
+    pub(crate) fn last_arrival(&self, requested: Duration) -> Option<Duration> {
+        self.0.lock().arrivals.iter().rfind(|arrival| arrival.0 <= requested).map(|arrival| arrival.1)
     }
 
     /// Mean and mean deviation are smoothed; mean + 2.5 deviations is close to the 95th percentile for
@@ -109,6 +140,28 @@ mod tests {
         }
         let p95 = meter.stats().p95.unwrap();
         assert!((25..40).contains(&p95.as_millis()), "{p95:?}");
+    }
+
+    #[test]
+    fn the_shortest_round_trip_ignores_queues_and_follows_a_longer_route() {
+        let (meter, ms) = (PeerMeter::default(), Duration::from_millis);
+        meter.round_trip(ms(20));
+        for _ in 1..MIN_RTT_SAMPLES {
+            meter.round_trip(ms(90));
+        }
+        assert_eq!(meter.stats().min_rtt, Some(ms(20)));
+        meter.round_trip(ms(95));
+        assert_eq!(meter.stats().min_rtt, Some(ms(90)));
+    }
+
+    #[test]
+    fn only_blocks_that_were_requested_earlier_show_that_a_queue_moves() {
+        let (meter, at) = (PeerMeter::default(), Duration::from_secs);
+        meter.block_arrived(at(2), at(10));
+        meter.block_arrived(at(4), at(11));
+        assert_eq!([1, 3, 4].map(|n| meter.last_arrival(at(n))), [None, Some(at(10)), Some(at(11))]);
+        meter.block_arrived(at(1), at(12));
+        assert_eq!([1, 3, 4].map(|n| meter.last_arrival(at(n))), [Some(at(12)); 3]);
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub struct WorkerSettings {
     /// All blocks are read and verified once in this time.
     #[serde(deserialize_with = "de_duration")]
     pub scrub_interval: Duration,
-    /// Blocks fetched or released at once: 1 to 64.
+    /// Blocks fetched at once from near nodes: 1 to 64. Over distance the window grows beyond it.
     pub resync_parallel: usize,
     /// Bytes a second that fetching blocks may take; none: no limit.
     #[serde(deserialize_with = "de_option_size")]

@@ -102,6 +102,12 @@ impl Budget {
         self.pages.clone().try_acquire_many_owned(self.pages(bytes)).ok().map(Claim)
     }
 
+    /// Whether a transfer may take `bytes` beyond its minimum window. A third of the budget is kept for minimum windows, so that a new
+    /// request does not wait behind large ones.
+    pub(crate) fn can_spare(&self, bytes: usize) -> bool {
+        self.free() >= bytes + self.total / 3 * PAGE
+    }
+
     /// Waits until somebody waits for memory.
     pub(crate) async fn wanted(&self) {
         loop {
@@ -146,4 +152,18 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Claimed<T> {
 /// `data` as bytes that give `claim` back when the last clone is dropped. Copies nothing.
 pub(crate) fn hold(data: impl AsRef<[u8]> + Send + 'static, claim: Claim) -> Bytes {
     Bytes::from_owner(Claimed { data, _claim: claim })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_windows_leave_a_third_of_the_budget() {
+        let budget = Budget::new(12 * PAGE, "test");
+        let _held = budget.try_claim(7 * PAGE).unwrap();
+        assert!(budget.can_spare(PAGE));
+        assert!(!budget.can_spare(2 * PAGE));
+        assert!(budget.try_claim(5 * PAGE).is_some());
+    }
 }

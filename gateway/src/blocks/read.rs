@@ -1,8 +1,8 @@
 //! Downloads: streams the verified blocks of a range in order, with prefetching.
 //!
 //! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
-//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Up to
-//! [`GET_BLOCKS_AHEAD`] blocks are prefetched by separate tasks.
+//! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
+//! prefetch a window of blocks, which follows the link and the client's speed (`common::window`).
 //!
 //! Memory is always claimed for the block that the client is waiting for, and for further blocks only while some is free. A raw
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
@@ -15,7 +15,7 @@ use super::Blocks;
 use super::budget::{Claim, hold};
 use super::encrypt::{inline_bytes, undecryptable, unmasked};
 use crate::error::DomainError;
-use crate::limits::GET_BLOCKS_AHEAD;
+use crate::limits::MIN_GET_WINDOW;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::crypt::CustomerKey;
@@ -25,6 +25,8 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MANIFEST_CHUNK;
 use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
 use hayloft_common::slice;
+use hayloft_common::window::{InFlight, ReadAhead, Transfer};
+use hayloft_proto::distance::Direction;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -50,11 +52,25 @@ impl Drop for Fetch {
 impl Fetch {
     /// `claim`: for [`Piece::memory`].
     pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
+        Self::start_in_window(blocks, piece, claim, None)
+    }
+
+    fn start_in_window(
+        blocks: &Arc<Blocks>,
+        piece: Piece,
+        claim: Claim,
+        in_flight: Option<InFlight>,
+    ) -> Self {
         let (done, result) = oneshot::channel();
         let (fetcher, wanted) = (blocks.clone(), piece.clone());
         let task = blocks.rows.env.spawn("block fetch", async move {
+            let bytes = wanted.memory();
+            let fetched = fetcher.fetch(wanted, claim).await;
+            if let Some(in_flight) = in_flight.filter(|_| fetched.is_ok()) {
+                in_flight.delivered(bytes, fetcher.rows.env.now());
+            }
             // The client may have gone: then nobody waits.
-            let _ = done.send(fetcher.fetch(wanted, claim).await);
+            let _ = done.send(fetched);
         });
         Self { piece, result, task }
     }
@@ -292,28 +308,44 @@ struct Download {
     plan: Plan,
     /// Pieces on their way, in order.
     ahead: VecDeque<Fetch>,
-    /// A piece whose block was not begun for want of memory.
+    transfer: Transfer,
+    read_ahead: ReadAhead,
+    /// When the client was last given a piece, and its length.
+    given: Option<(Duration, usize)>,
+    /// A piece for which there was no room in the window or in memory.
     held: Option<Piece>,
     prefetched: Option<Fetch>,
     customer_key: Option<CustomerKey>,
 }
 
 impl Download {
-    /// What to fetch next. `None`: nothing, or nothing that could be known without waiting while there are blocks to
-    /// give out.
+    /// What to fetch next. `None`: nothing, or a manifest row must be read and the blocks that are ahead are given out first. A large
+    /// window is not drained for that, because the link would be idle for two round trips.
     async fn next_piece(&mut self) -> Result<Option<Piece>, DomainError> {
         if let Some(piece) = self.held.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));
         }
-        if self.ahead.is_empty() { self.plan.next(&self.blocks).await } else { Ok(None) }
+        if self.ahead.is_empty() || self.ahead.len() > MIN_GET_WINDOW {
+            self.plan.next(&self.blocks).await
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
+    fn has_room(&self, bytes: usize) -> bool {
+        let held = self.ahead.len();
+        held < MIN_GET_WINDOW
+            || ((held + 1 - MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
+                && self.blocks.memory.downloads.can_spare(bytes)
+                && self.transfer.admits(held, bytes, self.blocks.rows.env.now()))
     }
 
     /// Starts fetches until enough are under way.
     async fn fill(&mut self) -> Result<(), DomainError> {
-        while self.ahead.len() < GET_BLOCKS_AHEAD {
-            let Some(piece) = self.next_piece().await? else { return Ok(()) };
+        while let Some(planned) = self.next_piece().await? {
             let customer_key = self.customer_key.as_ref();
-            let piece = piece.unmasked(customer_key);
+            let piece = planned.unmasked(customer_key);
             if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
                 self.ahead.push_back(fetch);
                 continue;
@@ -321,21 +353,30 @@ impl Download {
             let bytes = piece.memory();
             let claim = if self.ahead.is_empty() {
                 self.blocks.memory.downloads.claim(bytes).await?
-            } else if let Some(claim) = self.blocks.memory.downloads.try_claim(bytes) {
+            } else if self.has_room(bytes)
+                && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
+            {
                 claim
             } else {
-                self.held = Some(piece);
+                self.held = Some(planned);
                 return Ok(());
             };
-            self.ahead.push_back(Fetch::start(&self.blocks, piece, claim));
+            let round_trip = self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Read);
+            let in_flight = self.transfer.begin(bytes, round_trip, self.blocks.rows.env.now());
+            self.ahead.push_back(Fetch::start_in_window(&self.blocks, piece, claim, in_flight));
         }
         Ok(())
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, DomainError> {
+        if let Some((at, bytes)) = self.given.take() {
+            self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(at));
+        }
         self.fill().await?;
         let Some(fetch) = self.ahead.pop_front() else { return Ok(None) };
-        fetch.wait(self.customer_key.as_ref()).await.map(Some)
+        let plain = fetch.wait(self.customer_key.as_ref()).await?;
+        self.given = Some((self.blocks.rows.env.now(), plain.len()));
+        Ok(Some(plain))
     }
 }
 
@@ -360,8 +401,18 @@ pub(crate) fn read(
         });
         return stream::once(async move { piece }).boxed();
     }
-    let plan = Plan::new(version, data, range);
-    let download = Download { blocks, plan, ahead: VecDeque::new(), held: None, prefetched, customer_key };
+    let transfer = Transfer::new(&blocks.download_window, MIN_GET_WINDOW);
+    let download = Download {
+        blocks,
+        plan: Plan::new(version, data, range),
+        ahead: VecDeque::new(),
+        transfer,
+        read_ahead: ReadAhead::default(),
+        given: None,
+        held: None,
+        prefetched,
+        customer_key,
+    };
     stream::unfold(Some(download), |download| async move {
         let mut download = download?;
         match download.next().await {

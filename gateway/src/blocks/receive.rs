@@ -6,7 +6,7 @@
 //! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
 //! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
-//! Each block takes one round trip, and [`PUT_BLOCKS_IN_FLIGHT`] are sent concurrently while the body arrives, so the upload
+//! Each block takes one round trip, and a window of them (`common::window`) is in flight while the body arrives, so the upload
 //! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
 //! in flight.
 //!
@@ -21,7 +21,7 @@ use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
 use super::references::{Referred, Referrer};
 use crate::error::DomainError;
-use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, PUT_BLOCKS_IN_FLIGHT, UPLOAD_STALL_TIMEOUT};
+use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
 use crate::rows::moment::Moment;
 use bytes::{Buf as _, Bytes};
 use futures::StreamExt as _;
@@ -35,6 +35,8 @@ use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
 use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_common::window::Transfer;
+use hayloft_proto::distance::Direction;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,6 +195,7 @@ struct Receiver<'a> {
     target: &'a Target,
     customer_key: Option<&'a CustomerKey>,
     sends: Sends,
+    transfer: Transfer,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
     /// No reference of a block that is stored was written or renewed before this.
@@ -217,6 +220,7 @@ pub(crate) async fn receive(
         target,
         customer_key: checks.customer_key.as_ref(),
         sends: Sends::default(),
+        transfer: Transfer::new(&blocks.upload_window, MIN_PUT_WINDOW),
         digests: None,
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
@@ -395,17 +399,30 @@ impl<'a> Receiver<'a> {
         Ok(Sealed { entry, envelope })
     }
 
+    /// Whether the window has room for a block of `bytes`, whose memory is claimed already. It has while nothing is in flight.
+    fn has_room(&self, bytes: usize) -> bool {
+        let held = self.sends.calls.len();
+        (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0))
+            && self.transfer.admits(held, bytes, self.blocks.rows.env.now())
+    }
+
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
-        while self.sends.calls.len() >= PUT_BLOCKS_IN_FLIGHT {
+        let bytes = envelope.len();
+        while !self.has_room(bytes) {
             if let Some(sent) = self.sends.next().await {
                 sent?;
             }
         }
         self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
         let reference = self.blocks.reference(self.target.referrer(), hash);
-        let store = self.blocks.rows.store.clone();
+        let rows = self.blocks.rows.clone();
+        let round_trip = rows.store.round_trip(&hash, Direction::Write);
+        let in_flight = self.transfer.begin(bytes, round_trip, rows.env.now());
         self.sends.calls.push(Box::pin(async move {
-            store.put_block(hash, reference, envelope).await?;
+            rows.store.put_block(hash, reference, envelope).await?;
+            if let Some(in_flight) = in_flight {
+                in_flight.delivered(bytes, rows.env.now());
+            }
             Ok(Some(hash))
         }));
         Ok(())

@@ -1,7 +1,7 @@
 //! Gives a new version the bytes of stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
 //!
 //! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
-//! and stored again, [`PUT_BLOCKS_IN_FLIGHT`] at a time. That can take hours, so the version's references are renewed meanwhile.
+//! and stored again, within the window of uploads. That can take hours, so the version's references are renewed meanwhile.
 
 use super::Blocks;
 use super::budget::hold;
@@ -10,10 +10,11 @@ use super::read::{Fetch, Piece};
 use super::receive::Sealed;
 use super::references::{Referred, Referrer};
 use crate::error::DomainError;
-use crate::limits::{IN_LINE_BYTES, PUT_BLOCKS_IN_FLIGHT};
-use crate::rows::all;
+use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
 use crate::rows::moment::Moment;
 use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesOrdered;
 use hayloft_common::block;
 use hayloft_common::crypt::{CustomerKey, MAX_PLAIN_BLOCK, encrypted_len};
 use hayloft_common::hash::Hash;
@@ -21,6 +22,8 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_common::window::Transfer;
+use hayloft_proto::distance::Direction;
 use std::sync::Arc;
 
 /// The version that receives blocks.
@@ -131,24 +134,45 @@ impl Blocks {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
-        for batch in pieces.chunks(PUT_BLOCKS_IN_FLIGHT) {
-            if env.now() >= renew_at {
+        let mut transfer = Transfer::new(&self.upload_window, MIN_PUT_WINDOW);
+        let mut calls = FuturesOrdered::new();
+        while blocks.len() < pieces.len() {
+            // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
+            if calls.is_empty() && env.now() >= renew_at {
                 let referred = [shared, blocks.as_slice()].concat();
                 let renewed = self.renew(to.referrer, &referred, since).await?;
                 renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
                 since = renewed.unwrap_or(since);
             }
-            let mut calls = Vec::with_capacity(batch.len());
-            for (position, piece) in (blocks.len()..).zip(batch) {
-                calls.push(async move {
+            while let Some(piece) = pieces.get(blocks.len() + calls.len())
+                && (calls.is_empty() || env.now() < renew_at)
+                && self.can_rewrite(&transfer, calls.len(), piece)
+            {
+                let (position, bytes) = (blocks.len() + calls.len(), piece.to - piece.from);
+                // The new block has no hash yet. The old one's nodes stand for its nodes.
+                let round_trip = self.rows.store.round_trip(&piece.entry.hash, Direction::Write);
+                let in_flight = transfer.begin(bytes, round_trip, env.now());
+                calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
                     let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
-                    self.store_block(to, encrypt, position, plain).await
+                    let entry = self.store_block(to, encrypt, position, plain).await?;
+                    if let Some(in_flight) = in_flight {
+                        in_flight.delivered(bytes, env.now());
+                    }
+                    Ok::<_, DomainError>(entry)
                 });
             }
-            blocks.extend(all(calls).await?);
+            blocks.extend(calls.next().await.transpose()?);
         }
         Ok(Referred { blocks, since })
+    }
+
+    /// Whether `piece` may start beside `held` others. These may not have claimed their memory yet, so it must be spare too.
+    fn can_rewrite(&self, transfer: &Transfer, held: usize, piece: &Piece) -> bool {
+        let bytes = piece.memory();
+        let all = (held + 1) * bytes;
+        let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
+        (held < MIN_PUT_WINDOW || has_memory) && transfer.admits(held, bytes, self.rows.env.now())
     }
 
     async fn store_block(

@@ -24,6 +24,7 @@ use hayloft_common::{block, slice};
 use hayloft_proto::body::Body;
 use hayloft_proto::cas::{self, CasError, Operation, StepOutcome, Why};
 use hayloft_proto::cluster::Cluster;
+use hayloft_proto::distance::{self, Direction};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, EarlyRead, FanoutError, Verdict};
 use hayloft_proto::fetch;
@@ -344,9 +345,19 @@ impl Store for ClusterStore {
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
         self.relay
-            .put(block, reference, envelope)
+            .put(PutBlock::new(block, reference), envelope)
             .await
             .map_err(|error| put_failed(&self.cluster.layout(), error))
+    }
+
+    async fn put_with_block(
+        &self,
+        rows: (Hash, Stamp, WriteRows),
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<Put, StoreError> {
+        let put = cas::put_with_block(&self.relay, rows, put, envelope).await;
+        put.map_err(|error| put_failed(&self.cluster.layout(), error))
     }
 
     fn is_one_node(&self) -> bool {
@@ -372,7 +383,7 @@ impl Store for ClusterStore {
         else {
             return Ok(None);
         };
-        let put = PutBlock { block, reference, reader: Some(node) };
+        let put = PutBlock { reader: Some(node), ..PutBlock::new(block, reference) };
         let message = PutWhole { put, write };
         let body = Body::from(envelope);
         match self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await {
@@ -389,6 +400,10 @@ impl Store for ClusterStore {
                 Ok(None)
             }
         }
+    }
+
+    fn round_trip(&self, block: &Hash, direction: Direction) -> Duration {
+        distance::round_trip(&self.cluster, block, direction)
     }
 
     fn has_coding(&self) -> bool {

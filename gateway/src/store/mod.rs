@@ -28,6 +28,8 @@ use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cas::StepOutcome;
 pub use hayloft_proto::cas::{Put, Tried};
+use hayloft_proto::distance::Direction;
+use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
     WriteRows,
@@ -36,6 +38,7 @@ pub use hayloft_proto::refer::Refer;
 use items::K2vStore;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What became of a write that enough nodes answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +209,18 @@ pub trait Store: Send + Sync + 'static {
     /// nodes that are late. `Conflict` when any node that answered says so.
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError>;
 
+    /// As [`Store::put_block`] followed by [`Store::put_rows`], in as little as 1 R (`common/docs/single-block.md`). If the rows are
+    /// outdated, the block is stored, and a retry needs a new version id.
+    async fn put_with_block(
+        &self,
+        (place, stamp, write): (Hash, Stamp, WriteRows),
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<Put, StoreError> {
+        self.put_block(put.block, put.reference, envelope).await?;
+        self.put_rows(place, stamp, write.rows, write.events).await
+    }
+
     /// Whether one node keeps everything: then [`Store::put_whole`] is worth trying.
     fn is_one_node(&self) -> bool {
         false
@@ -222,6 +237,11 @@ pub trait Store: Send + Sync + 'static {
         _envelope: Bytes,
     ) -> Result<Option<Put>, StoreError> {
         Ok(None)
+    }
+
+    /// The round trip to the nodes that reading or writing `block` waits for. A store that is no cluster has no distance.
+    fn round_trip(&self, _block: &Hash, _direction: Direction) -> Duration {
+        Duration::ZERO
     }
 
     /// Whether the newest layout stores the coded class with erasure coding.

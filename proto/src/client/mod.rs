@@ -156,6 +156,7 @@ impl Pool {
             return PeerStats {
                 connected: true,
                 srtt: zero,
+                min_rtt: zero,
                 p95: zero,
                 last_heard: now,
                 last_answer: None,
@@ -167,6 +168,18 @@ impl Pool {
         let Some(peer) = peers.get(&id) else { return PeerStats::default() };
         let stats = peer.meter.stats();
         PeerStats { connected: stats.connected || self.inner.is_undialled(peer), ..stats }
+    }
+
+    /// Notes that a block has arrived from a peer, which was asked for it at `requested`.
+    pub(crate) fn block_arrived(&self, id: NodeId, requested: Duration) {
+        if let Some(peer) = self.peer(id) {
+            peer.meter.block_arrived(requested, self.inner.env.now());
+        }
+    }
+
+    /// When a block last arrived from a peer that was requested no later than `requested`.
+    pub(crate) fn last_arrival(&self, id: NodeId, requested: Duration) -> Option<Duration> {
+        self.peer(id)?.meter.last_arrival(requested)
     }
 
     pub(crate) fn sparse(&self) -> Sparse {

@@ -3,7 +3,7 @@
 //! - Rows: [`table_sync`] runs anti-entropy, using [`pull`], `pull_batch` and `sync_state`, which layout changes share. [`recount`]
 //!   recomputes fingerprints and counters, and rebuilds leaf indexes.
 //! - Blocks: [`scrub`] verifies checksums, and [`block_scan`] compares the index with references and disks. Both queue what they find
-//!   for [`resync`], which fetches missing blocks and releases unreferenced ones, using `resync_queue`, `resync_progress` and
+//!   for [`resync`], which fetches missing blocks and releases unreferenced ones, using `resync_queue`, `resync_window`, `resync_progress` and
 //!   [`read_ahead`]. [`missing_blocks`] lists the blocks that a partition lacks, and [`backlog`] counts those of the node.
 //! - Operator commands: [`on_demand`] dispatches `hayloft repair`, and [`verify`] is the read-only check behind `hayloft verify`.
 
@@ -19,6 +19,7 @@ pub mod resync;
 mod resync_order;
 pub(super) mod resync_progress;
 mod resync_queue;
+mod resync_window;
 pub mod scrub;
 pub(super) mod sync_state;
 pub mod table_sync;

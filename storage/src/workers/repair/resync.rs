@@ -14,6 +14,7 @@ use super::pull::reading;
 use super::read_ahead::Source;
 use super::resync_order::{Ranked, holders, rank};
 use super::resync_queue::{Action, Page, Task, read_page};
+use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
 use crate::limits::MAX_STORED_BLOCK;
@@ -31,8 +32,10 @@ use hayloft_common::id::NodeId;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::schema::{TableId, place_of_block};
 use hayloft_common::throttle::BandwidthLimiter;
+use hayloft_common::window::Window;
 use hayloft_common::{block, fragment};
 use hayloft_proto::body::Body;
+use hayloft_proto::distance::{self, Direction::Read};
 use hayloft_proto::fanout::FanoutError;
 use hayloft_proto::fetch;
 use hayloft_proto::message::block::ReportBlock;
@@ -53,13 +56,13 @@ const RELEASES: usize = 256;
 /// Entries known to wait for their time of grace.
 const MAX_WAITING: usize = 300_000;
 /// Fetches are weighed in units of this many bytes, blocks of unknown size as if they had the usual one.
-const FETCH_UNIT_BYTES: u64 = 16 << 10;
+const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 const ASK_DEADLINE: Duration = Duration::from_secs(10);
 /// Longest time for one block: all sources asked in turn, and a slow line.
 const FETCH_DEADLINE: Duration = Duration::from_mins(2);
 /// How long blocks are fetched in the order of the others' disks before the queue has its turn again.
 const IN_ORDER: Duration = Duration::from_secs(10);
-/// Blocks that have come wait for the disk, to share its syncs: so many times what may be on its way.
+/// Memory for blocks that are in flight or wait for the disk, to share its syncs, in multiples of the minimum window.
 const STORING: usize = 8;
 /// A put that was given up has come to its end after this long.
 const STRAY_AGE: Duration = Duration::from_mins(1);
@@ -78,6 +81,7 @@ struct State {
     /// Blocks without live reference, and when they were queued: they need no second look before their time.
     waiting: BTreeMap<Hash, u64>,
     bandwidth: BandwidthLimiter,
+    window: Arc<Window>,
     /// Usual length of a block, for those whose length is unknown.
     usual: u64,
     /// The nodes that read ahead for this one.
@@ -289,11 +293,12 @@ impl Resync {
         tasks: BoxStream<'_, Task>,
         report: &Report,
     ) -> Vec<(Bytes, Entry)> {
-        // As many bytes at once as `resync_parallel` full blocks have: of small blocks more, so that neither the way to
+        // The minimum window has the bytes of `resync_parallel` full blocks: of small blocks more, so that neither the way to
         // the other node nor the syncs here bound the rate.
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
         let most = room as usize;
-        let (line, memory) = (&Semaphore::new(most), &Semaphore::new(STORING * most));
+        let window = FetchWindow::new(&self.0.lock().window, most);
+        let (window, memory) = (&window, &Semaphore::new(STORING * most));
         // No task is taken before there is memory for it: so nobody reads further ahead than is fetched.
         let admitted = tasks.filter_map(|task| async move {
             let Action::Fetch(had) = task.action else { return None };
@@ -303,11 +308,13 @@ impl Resync {
             Some((task, units, memory.acquire_many(units).await.ok()?))
         });
         let done = admitted.map(|(task, units, memory)| async move {
-            let permits = (line.acquire_many(units).await.ok()?, memory);
+            let mut slot = window.acquire(units).await?;
             self.wait_for_bandwidth(background).await;
+            let node = &background.node;
+            slot.begin(distance::round_trip(&node.control.cluster, &task.block, Read), node.env.now());
             let fetched = tokio::time::timeout(
                 FETCH_DEADLINE,
-                self.fetch(background, task.block, None, Some(permits), report),
+                self.fetch(background, task.block, None, Some((slot, memory)), report),
             )
             .await;
             let done =
@@ -317,13 +324,13 @@ impl Resync {
         done.buffer_unordered(most).filter_map(std::future::ready).boxed().collect().await
     }
 
-    /// `permits`: for the line, held until the block has come, and for memory, until it is on a disk.
+    /// `permits`: for the window, held until the block has come, and for memory, until it is on a disk.
     async fn fetch(
         &self,
         background: &Arc<Background>,
         wanted: Hash,
         unreadable: Option<Location>,
-        permits: Option<(SemaphorePermit<'_>, SemaphorePermit<'_>)>,
+        permits: Option<(Slot<'_>, SemaphorePermit<'_>)>,
         report: &Report,
     ) -> Result<bool, WorkerError> {
         let node = &background.node;
@@ -333,8 +340,10 @@ impl Resync {
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
-        let (line, memory) = permits.unzip();
-        drop(line);
+        let (slot, memory) = permits.unzip();
+        if let Some(slot) = slot {
+            slot.delivered(found.value.len(), node.env.now());
+        }
         if !found.bad.is_empty() {
             tell_of_bad_copies(node, wanted, found.bad);
         }
