@@ -86,6 +86,10 @@ pub enum PlantedBug {
     FlipFragmentBits,
     /// In sparse gossip, a member calls no other node in place of a silent neighbour.
     NeighboursNotReplaced,
+    /// A gateway sends the row of a single-block object without waiting for the block.
+    RowBeforeBlock,
+    /// After a crash, a node applies staged rows without copying their blocks to a quorum.
+    ReplayAlone,
 }
 
 /// A set of planted bugs. The default is empty.

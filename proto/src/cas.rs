@@ -21,9 +21,11 @@
 
 mod companions;
 mod put;
+mod with_block;
 
 pub use companions::CompanionRows;
 pub use put::{Put, put};
+pub use with_block::{await_quorum, put_with_block};
 
 use crate::body::Body;
 use crate::calls::{self, Call};

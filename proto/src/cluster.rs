@@ -281,10 +281,14 @@ impl Cluster {
 
     /// The head of a request, with its rows sealed. It can be sent to several nodes.
     pub(crate) fn encode<M: Message>(&self, epoch: u64, request: &M) -> Result<Bytes, RpcError> {
+        Ok(message::encode_request(epoch, self.sealed(request)?.as_ref().unwrap_or(request)))
+    }
+
+    /// `request` with its rows sealed. `None` if it is sent as it is.
+    pub(crate) fn sealed<M: Message>(&self, request: &M) -> Result<Option<M>, RpcError> {
         let keys = self.keys_for::<M>()?.filter(|keys| keys.state().is_encrypted());
         let sealed = keys.map_or(Ok(None), |keys| request.sealed(&keys));
-        let sealed = sealed.map_err(|error| RpcError::bad_request(error.to_string()))?;
-        Ok(message::encode_request(epoch, sealed.as_ref().unwrap_or(request)))
+        sealed.map_err(|error| RpcError::bad_request(error.to_string()))
     }
 
     /// As [`Cluster::call_at`], with the `head` that [`Cluster::encode`] made of `request`.

@@ -30,7 +30,6 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
-use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::{BlockRefRow, place_of_block};
@@ -99,18 +98,17 @@ impl Relay {
         }
     }
 
-    /// Stores a block with its reference on a write quorum. The envelope may live on behind the answer.
-    pub async fn put(
-        &self,
-        block: Hash,
-        reference: RowBytes,
-        envelope: Bytes,
-    ) -> Result<(), FanoutError<()>> {
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    /// Stores a block with its reference on a write quorum. The envelope may live on behind the answer. `put.reader` is set here.
+    pub async fn put(&self, put: PutBlock, envelope: Bytes) -> Result<(), FanoutError<()>> {
         let bytes = envelope.len();
         self.under_way.fetch_add(bytes, Ordering::Relaxed);
         let _counted = UnderWay(&self.under_way, bytes);
-        let place = place_of_block(&block);
-        let put = PutBlock { block, reference, reader: fetch::first_asked(&self.cluster, place) };
+        let place = place_of_block(&put.block);
+        let put = PutBlock { reader: fetch::first_asked(&self.cluster, place), ..put };
         if let Some(plan) = self.plan(&put, bytes)
             && self.carry_out(plan, &put, &envelope).await
         {

@@ -354,7 +354,7 @@ async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
 /// Puts a block; returns what each node got of it soon after: nothing, a block, or a block to pass on.
 async fn put_block(relay: &Relay, nodes: &[Arc<Node>]) -> Vec<Vec<bool>> {
     let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
-    soon(relay.put(Hash([1; 32]), reference, Bytes::from(vec![0; 1000]))).await.unwrap();
+    soon(relay.put(PutBlock::new(Hash([1; 32]), reference), Bytes::from(vec![0; 1000]))).await.unwrap();
     tokio::time::sleep(Duration::from_millis(1)).await;
     nodes.iter().map(|node| std::mem::take(&mut *node.blocks.lock().unwrap())).collect()
 }
@@ -413,7 +413,7 @@ async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_sh
     for n in 0..30 {
         let block = Hash([n; 32]);
         let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
-        soon(relay.put(block, reference, Bytes::from(vec![0; 1000]))).await.unwrap();
+        soon(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
         let reader = *nodes[0].readers.lock().unwrap().last().unwrap();
         let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
         let any = hayloft_proto::fetch::any(&cluster, Hash::of(block.as_bytes()), message, 0, |_, _| Ok(()));

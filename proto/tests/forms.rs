@@ -30,6 +30,8 @@ fn messages_and_replies_keep_their_form() {
         block::FindBlock,
         block::PassBlock,
         block::PutWhole,
+        block::AwaitBlock,
+        block::WriteAfterBlock,
         block::GetSlice,
         block::ShowShares,
         bridge::AwaitCallers,

@@ -208,6 +208,7 @@ pub async fn start_wrapped(
         membership: membership.clone(),
         layout_store,
         pending_replay,
+        recoveries: 0.into(),
         planted: parts.planted,
     });
     let space = MetadataSpace::new(parts.metadata_disk);

@@ -2,6 +2,7 @@
 //!
 //! See the README of this crate for the map of modules and the invariants they keep.
 
+pub mod arrivals;
 pub mod blocks;
 pub mod command;
 pub mod commit;

@@ -39,6 +39,10 @@ const MISSING_PREFIX: &[u8] = b"late notes:";
 pub struct RedoRecord {
     pub epoch: u64,
     pub write: WriteRows,
+    /// The rows of the object that consists of the block, if they may be applied only once the block is on a write quorum
+    /// (`common/docs/single-block.md`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<WriteRows>,
 }
 
 impl Format for RedoRecord {
@@ -65,6 +69,7 @@ pub struct Checkpoints {
 
 /// The puts that started since the checkpoints last advanced. Each holds a sender, so the channel closes when all have finished.
 struct Round {
+    number: u64,
     held: mpsc::Sender<()>,
     ended: mpsc::Receiver<()>,
 }
@@ -72,7 +77,7 @@ struct Round {
 impl Default for Round {
     fn default() -> Self {
         let (held, ended) = mpsc::channel(1);
-        Self { held, ended }
+        Self { number: 0, held, ended }
     }
 }
 
@@ -83,19 +88,23 @@ pub struct RedoGuard<'a> {
     open: Vec<DiskId>,
     /// The disk whose checkpoint this put is creating, if any.
     opening: Option<DiskId>,
-    _round: mpsc::Sender<()>,
+    round: u64,
+    _held: mpsc::Sender<()>,
 }
 
 impl Checkpoints {
     /// Registers a put. This must be called before the block is written.
     pub fn begin(&self) -> RedoGuard<'_> {
-        let round = self.round.lock().held.clone();
+        let (round, held) = {
+            let round = self.round.lock();
+            (round.number, round.held.clone())
+        };
         let disks = self.disks.lock();
         let is_open = |(disk, state): (&DiskId, &CheckpointState)| {
             matches!(state, CheckpointState::Open { .. }).then_some(*disk)
         };
         let open = disks.iter().filter_map(is_open).collect();
-        RedoGuard { checkpoints: self, open, opening: None, _round: round }
+        RedoGuard { checkpoints: self, open, opening: None, round, _held: held }
     }
 
     /// Selects the checkpoints to advance and those to remove. With `remove_all`, none is advanced and all open ones are removed. The caller
@@ -132,7 +141,11 @@ impl Checkpoints {
 
     /// Waits for all puts that have started so far. Returns false if some are still running after `timeout`.
     pub(crate) async fn wait_for_puts(&self, env: &Env, timeout: Duration) -> bool {
-        let Round { held, mut ended } = std::mem::take(&mut *self.round.lock());
+        let Round { held, mut ended, .. } = {
+            let mut round = self.round.lock();
+            let next = Round { number: round.number + 1, ..Round::default() };
+            std::mem::replace(&mut *round, next)
+        };
         drop(held);
         if tokio::time::timeout(timeout, ended.recv()).await.is_ok() {
             return true;
@@ -155,13 +168,24 @@ pub(crate) struct CheckpointUpdate {
 }
 
 impl RedoGuard<'_> {
+    /// A checkpoint passes a record only after ending the round of its put, and after all guards of that round are gone. A later guard of
+    /// the same round therefore protects the record too.
+    pub(crate) fn round(&self) -> u64 {
+        self.round
+    }
+
+    /// Whether a record at `location` would be replayed after a crash.
+    pub(crate) fn covers(&self, location: &Location) -> bool {
+        self.open.contains(&location.disk)
+    }
+
     /// Chooses how to commit `job`, whose rows are in the record of the block at `location`.
     ///
     /// If a checkpoint covers the record, the job needs no sync. Otherwise it is synced as usual, and also creates the disk's checkpoint
     /// unless one is already being created or removed.
     pub fn job(&mut self, location: &Location, job: Job) -> Job {
         let mut disks = self.checkpoints.disks.lock();
-        if self.open.contains(&location.disk) {
+        if self.covers(location) {
             if let Some(CheckpointState::Open { used }) = disks.get_mut(&location.disk) {
                 *used = true;
             }

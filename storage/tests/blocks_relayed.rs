@@ -8,6 +8,7 @@ use hayloft_common::config::BlockRelay;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
 use hayloft_proto::late::LateCalls;
+use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::relay::Relay;
 use hayloft_storage::meta::Space;
 use hayloft_storage::workers::Settings;
@@ -19,7 +20,7 @@ async fn put_blocks(relay: &Relay, count: u8, len: usize) {
         let plain = Bytes::from(vec![n; len]);
         let hash = Hash::of(&plain);
         let reference = row_bytes(&reference(hash, version(n), &owner("key")));
-        relay.put(hash, reference, block::seal(&plain, None)).await.unwrap();
+        relay.put(PutBlock::new(hash, reference), block::seal(&plain, None)).await.unwrap();
     }
 }
 

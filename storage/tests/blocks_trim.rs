@@ -49,8 +49,7 @@ fn reference_of(hash: Hash, version: u8, class: StorageClass, deleted: bool) -> 
 
 async fn put_coded(running: &[Running], seed: u64) -> (Hash, Bytes) {
     let (hash, envelope) = block(seed, LEN);
-    let put =
-        PutBlock { block: hash, reference: reference_of(hash, 1, StorageClass::Coded, false), reader: None };
+    let put = PutBlock::new(hash, reference_of(hash, 1, StorageClass::Coded, false));
     for node in running.iter().map(|one| &one.node) {
         node.control.cluster.call(node.id, &put, Body::from(envelope.clone()), DEADLINE).await.unwrap();
     }

@@ -132,7 +132,7 @@ fn len_of(seed: u64) -> usize {
 /// Puts a block; `false` if it was not acknowledged.
 async fn put(node: &Arc<Node>, seed: u64) -> bool {
     let (hash, envelope) = block(seed, len_of(seed));
-    let message = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+    let message = PutBlock::new(hash, reference(hash, false));
     node.control.cluster.call(node.id, &message, Body::from(envelope), Duration::from_secs(20)).await.is_ok()
 }
 
@@ -335,7 +335,7 @@ async fn reading_ahead_gives_way_to_clients_but_not_to_who_fetches() {
     let node = alone.node();
     tokio::time::sleep(Duration::from_secs(1)).await;
     for (hash, envelope) in (1..=6).map(|seed| block(seed, 1 << 20)) {
-        let message = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+        let message = PutBlock::new(hash, reference(hash, false));
         node.control
             .cluster
             .call(node.id, &message, Body::from(envelope), Duration::from_secs(20))

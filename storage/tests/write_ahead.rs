@@ -56,7 +56,7 @@ fn row(n: u64, micros: u64, data: Option<BlockEntry>) -> RowBytes {
 async fn put(node: &Arc<Node>, n: u64, micros: u64, len: usize) -> (Hash, RowOutcome) {
     let (hash, envelope) = block(n, len);
     let rows = vec![row(n, micros, Some(BlockEntry { hash, len: len as u32, key: None }))];
-    let put = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+    let put = PutBlock::new(hash, reference(hash, false));
     let message = PutWhole { put, write: WriteRows::new(WriteMode::Put, rows) };
     let done = node.control.cluster.call(node.id, &message, Body::from(envelope), TIMEOUT).await.unwrap();
     (hash, done.0.outcomes[0])

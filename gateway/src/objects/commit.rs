@@ -32,9 +32,11 @@ use crate::blocks::receive::{Content, Sealed};
 use crate::blocks::references::{Referred, Referrer};
 use crate::control::types::{Bucket, VersioningMode};
 use crate::error::DomainError;
-use crate::feed::{Change, ChangeKind};
+use crate::feed::{Change, ChangeKind, Outbox};
+use crate::rows::Rows;
 use crate::rows::compare_and_set::{PlainWrite, Refused, Repeats};
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
+use crate::rows::moment::Moment;
 use crate::store::{Put, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
@@ -43,6 +45,7 @@ use hayloft_common::schema::{
     VersionExtension, place_of,
 };
 use hayloft_common::stamp::Stamp;
+use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use std::sync::Arc;
 
@@ -152,12 +155,18 @@ impl Objects {
     ) -> Result<PutDone, DomainError> {
         let (bucket, key) = (new.bucket.clone(), std::mem::take(&mut new.key));
         let (checksum, encryption) = (new.checksum.clone(), self.encryption_of_new(&new.metadata));
-        let (mut prepared, whole) = self.prepare(&bucket, &key, new);
+        let (mut prepared, mut unsent) = self.prepare(&bucket, &key, new);
         let done = move |version: ObjectVersion| {
             let ObjectVersion { id, etag, modified_ms, size, .. } = version;
             PutDone { version: VersionName::of(id), etag, checksum, modified_ms, size, encryption }
         };
-        if let Some(sealed) = whole {
+        // Only a plain write of a block that may stay as it is overlaps with the put of that block.
+        let stores_first = |sealed: &mut Sealed| {
+            !matches!(write, Write::Plain(_))
+                || self.rows.store.is_one_node()
+                || self.blocks.must_encrypt(&[sealed.entry], None)
+        };
+        if let Some(sealed) = unsent.take_if(stores_first) {
             if self.commit_whole(&prepared, &mut write, &sealed, &others).await? {
                 return Ok(done(prepared.version));
             }
@@ -171,7 +180,9 @@ impl Objects {
             Write::OnTop => Box::pin(self.commit_on_top(&mut prepared, &fresh, &others)).await?,
             Write::Plain(floor) => {
                 let mut repeats = Repeats::new(&self.rows);
-                while let Err(error) = self.commit_plain(&mut prepared, floor, &fresh, &others).await {
+                while let Err(error) =
+                    self.commit_plain(&mut prepared, unsent.take(), floor, &fresh, &others).await
+                {
                     repeats.allow_after(error)?;
                     // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
                     // references.
@@ -278,21 +289,33 @@ impl Objects {
 
     /// Commits with a plain write. If that is refused as outdated and no node stored it, it is retried with a higher
     /// stamp. If some node may have stored it, it continues as a conditional write, so that it is not applied twice.
+    /// `unsent` is the version's only block, which travels with the first attempt.
     async fn commit_plain(
         &self,
         prepared: &mut Prepared<'_>,
+        mut unsent: Option<Sealed>,
         floor: Stamp,
         fresh: &(impl Fn() -> VersionId + Send + Sync),
         others: &(impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync),
     ) -> Result<(), DomainError> {
         let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
         let mut attempts = self.rows.plain_attempts(floor);
+        let mut is_spent = false;
         loop {
-            self.usable(prepared, false, fresh).await?;
+            self.usable(prepared, is_spent, fresh).await?;
             let stamp = attempts.stamp();
             let (rows, events) =
                 (prepared.rows(stamp, others(stamp)), outbox.attempt(stamp, prepared.changes()));
-            match self.rows.send_plain(&mut outbox, stamp, rows, events).await? {
+            // A node that refuses rows which came with their block may still apply them after a crash.
+            is_spent = unsent.is_some();
+            let refused = match unsent.take() {
+                Some(sealed) => {
+                    let write = WriteRows { mode: WriteMode::Put, rows, events };
+                    Box::pin(self.send_with_block(prepared, &mut outbox, stamp, write, sealed)).await?
+                }
+                None => self.rows.send_plain(&mut outbox, stamp, rows, events).await?,
+            };
+            match refused {
                 None => return Ok(()),
                 Some(refused @ Refused { tried: Some(_), .. }) => {
                     let resume = async {
@@ -300,6 +323,8 @@ impl Objects {
                         else {
                             return Ok(());
                         };
+                        // The conditional write replaces the id itself if it knows of an earlier attempt.
+                        self.usable(prepared, is_spent && !write.was_tried(), fresh).await?;
                         self.commit_if(prepared, write, Vec::new(), fresh, others).await
                     };
                     return Box::pin(resume).await;
@@ -307,6 +332,23 @@ impl Objects {
                 Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
             }
         }
+    }
+
+    /// As `Rows::send_plain`, and stores the version's only block meanwhile.
+    async fn send_with_block(
+        &self,
+        prepared: &mut Prepared<'_>,
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        write: WriteRows,
+        Sealed { entry, envelope }: Sealed,
+    ) -> Result<Option<Refused>, DomainError> {
+        prepared.referred = Some(Referred { blocks: vec![entry], since: Moment::now(&self.rows.env) });
+        let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
+        let rows = (place_of(&outbox.shard().partition_key()), stamp, write);
+        let outcome =
+            self.rows.store.put_with_block(rows, PutBlock::new(entry.hash, reference), envelope).await;
+        Rows::end_plain(outbox, stamp, outcome).await
     }
 
     /// With versioning enabled, makes sure that the version's id sorts above all earlier versions of the key, replacing

@@ -4,7 +4,7 @@
 //!
 //! - An inline object takes one, for the row.
 //! - An object with blocks takes two after the last byte, for the blocks and then the row. A single block takes one
-//!   where one node stores everything.
+//!   if a replica is nearby (`common/docs/single-block.md`).
 //! - A put that replicas refuse as outdated takes one more. If some replica stored it nevertheless, it takes two more
 //!   for an inline object and three for one with blocks.
 //! - A conditional put takes two if inline, and two after the last byte otherwise, because the condition is checked
@@ -68,9 +68,7 @@ impl Objects {
             owner: owner(&put.bucket, &put.key),
             class,
             inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),
-            whole: condition.is_none()
-                && versioning == VersioningMode::Unversioned
-                && self.rows.store.is_one_node(),
+            whole: condition.is_none() && versioning == VersioningMode::Unversioned,
             algorithm: put.checks.checksum.as_ref().map(|c| c.algorithm),
         };
         // Only small objects gain from skipping the prepare. For larger ones it overlaps with the transfer of the

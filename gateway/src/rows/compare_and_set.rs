@@ -10,7 +10,7 @@ use super::{Rows, all};
 use crate::error::DomainError;
 use crate::feed::{Change, Outbox, Shard, read_object};
 use crate::limits::MAX_WRITE_ATTEMPTS;
-use crate::store::{Put, Tried};
+use crate::store::{Put, StoreError, Tried};
 use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of;
@@ -91,7 +91,16 @@ impl Rows {
         events: Vec<RowBytes>,
     ) -> Result<Option<Refused>, DomainError> {
         let place = place_of(&outbox.shard().partition_key());
-        match self.store.put_rows(place, stamp, rows, events).await {
+        Self::end_plain(outbox, stamp, self.store.put_rows(place, stamp, rows, events).await).await
+    }
+
+    /// Ends a plain write with the outcome of an attempt, unless nodes refused it.
+    pub(crate) async fn end_plain(
+        outbox: &mut Outbox,
+        stamp: Stamp,
+        outcome: Result<Put, StoreError>,
+    ) -> Result<Option<Refused>, DomainError> {
+        match outcome {
             Ok(Put::Done(receipt)) => outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| None),
             Ok(Put::Outdated { newest, tried }) => {
                 if tried.is_none() {

@@ -43,6 +43,7 @@ mod recovery;
 mod report;
 #[cfg(test)]
 mod round_trips;
+mod row_monitor;
 mod run;
 mod scale;
 mod scan;
@@ -50,6 +51,8 @@ mod seams;
 mod secure;
 mod settle;
 mod shares;
+#[cfg(test)]
+mod single_block;
 #[cfg(test)]
 mod snapshots;
 #[cfg(test)]

@@ -81,6 +81,10 @@ pub enum Bug {
     ParityUnchecked,
     /// In sparse gossip, a node calls no other node in place of a silent neighbour.
     NeighboursNotReplaced,
+    /// A gateway sends the row of a single-block object without waiting for the block.
+    RowBeforeBlock,
+    /// After a crash, a node applies staged rows without copying their blocks to a quorum.
+    ReplayAlone,
 }
 
 /// What clients do.
@@ -229,6 +233,8 @@ impl Bug {
             Self::CodeTheEnvelope => &[PlantedBug::CodeTheEnvelope],
             Self::ParityUnchecked => &[PlantedBug::ParityUnchecked],
             Self::NeighboursNotReplaced => &[PlantedBug::NeighboursNotReplaced],
+            Self::RowBeforeBlock => &[PlantedBug::RowBeforeBlock],
+            Self::ReplayAlone => &[PlantedBug::ReplayAlone],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
         };
         bugs.iter().fold(PlantedBugs::default(), |planted, bug| planted.with_if(*bug, true))
@@ -272,6 +278,8 @@ impl Bug {
             | Self::FetchReplacesFragment
             | Self::CodeTheEnvelope
             | Self::ParityUnchecked
+            | Self::RowBeforeBlock
+            | Self::ReplayAlone
             | Self::NeighboursNotReplaced => Workload::Objects,
         }
     }

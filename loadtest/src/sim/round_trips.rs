@@ -69,6 +69,18 @@ fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
     });
 }
 
+#[test]
+fn an_object_of_one_block_takes_one_round_trip() {
+    on_a_cluster(|site| async move {
+        put(&site, "warm", 100, None, Duration::ZERO).await.1.unwrap();
+        for len in [BLOCK / 4, BLOCK / 2, BLOCK] {
+            let (took, done) = put(&site, "key", len, None, Duration::ZERO).await;
+            done.unwrap();
+            assert_eq!(round_trips(took), 1, "put of {len} bytes");
+        }
+    });
+}
+
 /// A gateway learns that the feed is open from its first write, and then sends that write's event alone.
 #[test]
 fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {

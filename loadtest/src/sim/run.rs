@@ -6,10 +6,12 @@ use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
 use super::log::{FAULT, Log};
-use super::options::{Bug, Options};
+use super::options::{Bug, Dishonesty, Options};
 use super::report::Report;
 use super::world::{Front, Standing, World};
-use super::{contend, encryption, faults, health, k2v, keep, members, operator, settle, shares, workload};
+use super::{
+    contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle, shares, workload,
+};
 use crate::check;
 use hayloft_common::crypt;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
@@ -77,6 +79,9 @@ pub(super) fn report(site: &Site, contest: &Contest) -> Report {
 
 async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     crypt::ledger::start();
+    if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
+        row_monitor::start(&site.world);
+    }
     let ready = async {
         set_up(&site.world).await?;
         encryption::set_up(site).await?;

@@ -2,6 +2,7 @@
 //! can be retried without being applied twice.
 
 use super::Tried;
+use super::with_block::AfterBlock;
 use crate::calls::start_all;
 use crate::cluster::Cluster;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
@@ -67,7 +68,18 @@ pub async fn put(
     rows: Vec<RowBytes>,
     events: Vec<RowBytes>,
 ) -> Result<Put, FanoutError> {
-    let message = Arc::new(WriteRows { mode: WriteMode::Put, rows, events });
+    put_rounds(cluster, place, stamp, WriteRows { mode: WriteMode::Put, rows, events }, None).await
+}
+
+/// `after` holds the rows back until their block is stored.
+pub(super) async fn put_rounds(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    stamp: Stamp,
+    write: WriteRows,
+    after: Option<AfterBlock>,
+) -> Result<Put, FanoutError> {
+    let message = Arc::new(write);
     let all = message.rows.len();
     let mut account = Account { stamp, rows: Vec::new(), before: Vec::new() };
     for tries in 1..=MAX_EPOCH_RETRIES {
@@ -76,13 +88,19 @@ pub async fn put(
         let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
         let nodes: Vec<NodeId> = tracker.nodes().collect();
         account.send(&Sets { sets, version: layout.current.version }, &nodes, all);
-        let mut calls = start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new());
+        let mut calls = match &after {
+            Some(after) => after.start_all(layout.epoch, &nodes, &message),
+            None => start_all(cluster, layout.epoch, &nodes, &message, &Bytes::new()),
+        };
         let (mut moves, mut errors) = (Moves::default(), Vec::new());
         let mut newest: Option<Stamp> = None;
         let (mut answered, mut receipt) = (0, Receipt::default());
         while let Some((node, result)) =
             fanout::next_write(cluster, &mut calls, &nodes, newest.is_none()).await
         {
+            if after.as_ref().is_some_and(|after| after.may_be_at(node)) {
+                account.before.push(node);
+            }
             match result {
                 Ok((reply, _)) => {
                     answered += 1;

@@ -19,6 +19,31 @@ pub struct PutBlock {
     /// The node that the sender would ask for the block: it keeps the bytes in memory as long as there is room.
     #[serde(default)]
     pub reader: Option<NodeId>,
+    /// The rows, already sealed, that will be written next if this is an object's only block (`common/docs/single-block.md`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write: Option<WriteRows>,
+}
+
+impl PutBlock {
+    pub fn new(block: Hash, reference: RowBytes) -> Self {
+        Self { block, reference, reader: None, write: None }
+    }
+}
+
+/// Answered when the node has stored, at the epoch of this request, the block whose put brought the rows with this digest. `NotFound`
+/// after a few seconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitBlock {
+    pub write: Hash,
+}
+
+/// As [`WriteRows`], once `block` is durable on a write quorum. The sender knows that it is on the nodes in `stored_on`, and the receiver
+/// asks the others. `NotFound` if they do not complete the quorum; then nothing is written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteAfterBlock {
+    pub write: WriteRows,
+    pub block: Hash,
+    pub stored_on: Vec<NodeId>,
 }
 
 /// Stores the block in the body, its reference, and the rows of the object that it makes up, all or nothing: for a node that is to
@@ -145,6 +170,11 @@ fn seal_whole(whole: &PutWhole, keys: &Keys) -> Result<Option<PutWhole>, CodecEr
     Ok(seal_write(&whole.write, keys)?.map(|write| PutWhole { put: whole.put.clone(), write }))
 }
 
+fn seal_after_block(request: &WriteAfterBlock, keys: &Keys) -> Result<Option<WriteAfterBlock>, CodecError> {
+    let (block, stored_on) = (request.block, request.stored_on.clone());
+    Ok(seal_write(&request.write, keys)?.map(|write| WriteAfterBlock { write, block, stored_on }))
+}
+
 message!(PutBlock => (), 20, Bulk, epoch: true, from: Layout);
 message!(ReferBlocks => ReferBlocksReply, 21, Small, epoch: true, from: Gateways);
 message!(GetBlock => (), 22, Bulk, epoch: true, from: Layout);
@@ -153,4 +183,6 @@ message!(PassBlock => PassBlockReply, 24, Bulk, epoch: true, from: Gateways);
 message!(GetSlice => (), 25, Bulk, epoch: true, from: Gateways);
 message!(FindBlock => FoundBlock, 27, Small, epoch: true, from: Gateways);
 message!(ShowShares => ShowSharesReply, 28, Bulk, epoch: true, from: Layout);
+message!(AwaitBlock => (), 29, Small, epoch: true, from: Layout);
+message!(WriteAfterBlock => WriteRowsReply, 30, Small, epoch: true, from: Gateways, seal: seal_after_block);
 message!(PutWhole => WriteRowsReply, 26, Bulk, epoch: true, from: Gateways, seal: seal_whole);

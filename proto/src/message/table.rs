@@ -3,6 +3,7 @@
 use super::message;
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::{Keys, Rejection};
+use hayloft_common::hash::Hash;
 use hayloft_common::schema::feed::Marks;
 use hayloft_common::schema::{TableId, control_partition_key, sort_key};
 use hayloft_common::sealing::{End, Opener, RejectedRow, Requested, seal_row};
@@ -37,6 +38,11 @@ pub struct WriteRows {
 }
 
 impl WriteRows {
+    /// Identifies the write. Sealing is deterministic, so each message that carries it gives the same digest.
+    pub fn digest(&self) -> Hash {
+        Hash::of(&super::encode(self))
+    }
+
     /// A write without events.
     pub fn new(mode: WriteMode, rows: Vec<RowBytes>) -> Self {
         Self { mode, rows, events: Vec::new() }

@@ -1,6 +1,7 @@
 //! The blocks of a node: their bytes on the data disks, and the index entries that say where these lie.
 
 use super::rows::Rows;
+use crate::arrivals::Arrivals;
 use crate::blocks::{BlockStore, Location};
 use crate::meta::{Batch, Space};
 use crate::write_ahead::Checkpoints;
@@ -20,6 +21,7 @@ pub struct Blocks {
     /// Keep the bytes of a block from being deleted between their being put and their index entry being committed.
     pub locks: BlockLocks,
     pub checkpoints: Checkpoints,
+    pub(crate) arrivals: Arrivals,
     /// Bytes that are being written to a witness's spool.
     pub(super) spooling: AtomicU64,
     /// Blocks whose whole copy was given up as corrupt before it was trimmed. Other nodes may count on that copy, so it is restored whole.
@@ -55,6 +57,7 @@ impl Blocks {
             store,
             locks: BlockLocks::default(),
             checkpoints: Checkpoints::default(),
+            arrivals: Arrivals::default(),
             spooling: AtomicU64::new(0),
             lost_whole: Mutex::default(),
         }

@@ -16,6 +16,7 @@ use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// See the module's head.
 pub struct Control {
@@ -26,6 +27,8 @@ pub struct Control {
     /// The checkpoints of disks that were missing at startup. Until their redo records are replayed, this node may lack its latest
     /// acknowledged writes and serves no partition: `workers/disks/missing_disk.rs`.
     pub pending_replay: ArcSwapOption<Vec<Location>>,
+    /// Tasks that are applying staged rows after a crash. While there is one, this node serves only blocks: `workers/disks/staged_rows.rs`.
+    pub recoveries: AtomicUsize,
     pub planted: PlantedBugs,
 }
 
@@ -75,11 +78,15 @@ impl Control {
             && self.membership.newer_incarnation().is_none()
     }
 
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.recoveries.load(Ordering::SeqCst) > 0
+    }
+
     /// The partitions that the layout assigns to this node, but for which it refuses requests.
     pub fn not_serving(&self) -> Vec<Partition> {
         let layout = self.cluster.layout();
         let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
-        all.filter(|p| layout.holds(self.id, *p) && !self.is_member(*p)).collect()
+        all.filter(|p| layout.holds(self.id, *p) && (self.is_recovering() || !self.is_member(*p))).collect()
     }
 
     /// The newest version of the layout of which this node has everything; 0 if of none, or if it can't tell now.

@@ -7,6 +7,7 @@
 //! bytes without an entry, which a scan of the disks finds.
 
 use super::{Answer, Request, Service, reply};
+use crate::arrivals::Arrival;
 use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::{FeedOfWrite, Job};
 use crate::meta::{Batch, Space};
@@ -52,10 +53,11 @@ type PutLock<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 
 impl Service {
     pub(super) async fn put_block(&self, request: Request<PutBlock>) -> Answer {
-        let Request { epoch, message: put, body, .. } = request;
+        let Request { epoch, message: mut put, body, peer, .. } = request;
         self.check_put(&put)?;
+        let arrival = self.begin_arrival(peer, &mut put)?;
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
-        self.keep_block(epoch, put, None, envelope).await?;
+        self.keep_block(epoch, put, None, envelope, arrival).await?;
         reply(&())
     }
 
@@ -64,27 +66,31 @@ impl Service {
         self.check_put(&put)?;
         let feed = self.check_write(peer, &write.rows, &write.events)?;
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
-        reply(&self.keep_block(epoch, put, Some((write, feed)), envelope).await?)
+        let put = PutBlock { write: None, ..put };
+        reply(&self.keep_block(epoch, put, Some((write, feed)), envelope, None).await?)
     }
 
     /// As [`Service::put_block`], and also relays the block to the nodes in `others` if the memory budget allows. The reply does not wait
     /// for the relays.
     pub(super) async fn pass_block(&self, request: Request<PassBlock>) -> Answer {
-        let Request { epoch, message: PassBlock { put, others }, body, left, .. } = request;
+        let Request { epoch, message: PassBlock { mut put, others }, body, left, peer } = request;
         let until = self.node.env.now() + left;
         self.check_put(&put)?;
+        let arrival = self.begin_arrival(peer, &mut put)?;
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
         let room = self.passed_on.clone().try_acquire_many_owned(envelope.len() as u32);
         let passes = room.is_ok();
         if let Ok(room) = room {
-            let (cluster, put, envelope) = (self.node.control.cluster.clone(), put.clone(), envelope.clone());
+            // Only gateways may send a client's rows.
+            let put = PutBlock { write: None, ..put.clone() };
+            let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
             self.node.env.spawn("block passed on", async move {
                 let _room = room;
                 let send = |node| pass_on(&cluster, epoch, node, &put, &envelope, until);
                 futures::future::join_all(others.into_iter().map(send)).await;
             });
         }
-        self.keep_block(epoch, put, None, envelope).await?;
+        self.keep_block(epoch, put, None, envelope, arrival).await?;
         reply(&PassBlockReply { passes })
     }
 
@@ -99,9 +105,10 @@ impl Service {
     async fn keep_block(
         &self,
         epoch: u64,
-        PutBlock { block, reference, reader }: PutBlock,
+        PutBlock { block, reference, reader, write: staged }: PutBlock,
         object: Option<(WriteRows, Option<FeedOfWrite>)>,
         envelope: Bytes,
+        arrival: Option<Arrival>,
     ) -> Result<WriteRowsReply, RpcError> {
         if fragment::index_of(&envelope).is_some() {
             return Err(RpcError::bad_request("a put must bring the whole block, not a fragment"));
@@ -117,7 +124,7 @@ impl Service {
             object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
-        let (mut put, mut replaced) = (None, None);
+        let (mut put, mut replaced, mut round) = (None, None, None);
         let job = match before {
             // Deduplicated: the bytes are here already, only the reference is new.
             Some(location)
@@ -129,23 +136,19 @@ impl Service {
                 Job::block(write, Batch::new())
             }
             _ => {
-                let layout = self.node.control.cluster.layout();
-                let partition = layout.partition_of(&place_of_block(&block));
+                let partition = self.node.control.cluster.layout().partition_of(&place_of_block(&block));
                 let _spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
                 let stray = put.insert(self.background.block_work.watch_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
-                let redo = RedoRecord { epoch, write };
+                let redo = RedoRecord { epoch, write, staged };
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
                 stray.lies_at(location);
                 replaced = before;
-                let mut entries = index_entry(block, &location);
-                if layout.minimum_share(self.node.id, partition) != Share::Whole {
-                    let work = [(partition.0, Work::TrimBlock { block })];
-                    entries.extend(queue::entries(work, self.node.env.wall_millis()));
-                }
-                let job = Job::block(redo.write, entries);
+                round =
+                    (writes_redo && redo.staged.is_some() && guard.covers(&location)).then(|| guard.round());
+                let job = Job::block(redo.write, self.entries_of_copy(block, &location));
                 if writes_redo { guard.job(&location, job) } else { job }
             }
         };
@@ -153,6 +156,9 @@ impl Service {
         refuse_deleted(&done.refused)?;
         if done.is_written() {
             guard.committed();
+            if let Some(arrival) = arrival {
+                arrival.stored(epoch, round);
+            }
             if let Some(stray) = put {
                 stray.committed();
             }
@@ -166,6 +172,18 @@ impl Service {
         }
         done.rows.truncate(rows);
         Ok(WriteRowsReply { outcomes: done.rows, feed: done.feed })
+    }
+
+    /// The index entry of a new whole copy, and its trim if this node may keep less.
+    fn entries_of_copy(&self, block: Hash, location: &Location) -> Batch {
+        let layout = self.node.control.cluster.layout();
+        let partition = layout.partition_of(&place_of_block(&block));
+        let mut entries = index_entry(block, location);
+        if layout.minimum_share(self.node.id, partition) != Share::Whole {
+            let work = [(partition.0, Work::TrimBlock { block })];
+            entries.extend(queue::entries(work, self.node.env.wall_millis()));
+        }
+        entries
     }
 
     /// Takes a block's lock and reads its index entry. The lock is exclusive if the put will replace a fragment (invariant B8).

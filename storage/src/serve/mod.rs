@@ -15,6 +15,7 @@ mod repair_row;
 mod reseal;
 mod roster;
 mod shares;
+mod single_block;
 mod sync;
 mod table;
 
@@ -32,7 +33,9 @@ use hayloft_proto::gateways::Directory;
 use hayloft_proto::hello::Role;
 use hayloft_proto::join::Registrar;
 use hayloft_proto::late::LateCalls;
-use hayloft_proto::message::block::{GetBlock, PutBlock};
+use hayloft_proto::message::block::{
+    AwaitBlock, FindBlock, GetBlock, GetSlice, PassBlock, PutBlock, ReferBlocks,
+};
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Connection, Handler, Incoming};
 use hayloft_proto::trace;
@@ -40,6 +43,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
+
+/// The data requests that a node answers while it applies staged rows after a crash. None of them reads or writes an object's row.
+const WHILE_RECOVERING: [u16; 7] = [
+    PutBlock::METHOD,
+    PassBlock::METHOD,
+    AwaitBlock::METHOD,
+    ReferBlocks::METHOD,
+    GetBlock::METHOD,
+    GetSlice::METHOD,
+    FindBlock::METHOD,
+];
 
 /// Handles all RPCs to a storage node.
 pub struct Service {
@@ -128,6 +142,8 @@ answers! {
         PutBlock => put_block,
         PutWhole => put_whole,
         PassBlock => pass_block,
+        AwaitBlock => await_block,
+        WriteAfterBlock => write_after_block,
         ReferBlocks => refer_blocks,
         FindBlock => find_block,
         GetBlock => get_block,
@@ -204,6 +220,10 @@ impl Service {
         // After the epoch check, so that both sides judge the sender by the same layout.
         self.authorize(call.peer, M::SENDERS, M::NAME)?;
         if M::CHECKS_EPOCH {
+            if self.node.control.is_recovering() && !WHILE_RECOVERING.contains(&M::METHOD) {
+                let text = "this node is completing the uploads that were in progress when it stopped";
+                return Err(RpcError::remote(RemoteCode::NotReady, text));
+            }
             // Anti-entropy between nodes runs continuously and no client waits for it, so it does not count as client activity.
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();

@@ -4,8 +4,10 @@
 //! partitions it leaves out.
 
 use super::{Answer, Request, Service, reply};
+use crate::commit::Job;
+use crate::meta::{Batch, Space};
 use crate::node::Rows;
-use crate::tables::scan;
+use crate::tables::{scan, staged};
 use hayloft_common::layout::Partition;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply};
@@ -15,7 +17,16 @@ impl Service {
     pub(super) async fn scan_rows(&self, Request { message: request, .. }: Request<ScanRows>) -> Answer {
         let control = &self.node.control;
         self.check_generation(request.generation)?;
-        self.node.rows.plane()?.commit.barrier().await?;
+        // After this sync, a crash cannot bring back a staged row of an older generation that the reply leaves out.
+        let mut scanned = Batch::new();
+        scanned.put(Space::Node, staged::SCANNED_GENERATION, request.generation.to_be_bytes().to_vec());
+        let known =
+            self.node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, staged::SCANNED_GENERATION)?));
+        let commit = &self.node.rows.plane()?.commit;
+        if known.await?.is_none_or(|known| known[..] != request.generation.to_be_bytes()) {
+            commit.submit(Job::entries(scanned)).await?;
+        }
+        commit.barrier().await?;
         let assigned = control.cluster.layout().current.partitions_of(control.id);
         let is_complete = |partition: &&Partition| control.is_member(**partition);
         let complete: BTreeSet<u16> =

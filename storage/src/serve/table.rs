@@ -25,11 +25,13 @@ impl Service {
         if message.mode == WriteMode::Put || !message.events.is_empty() {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
         }
+        let staged = self.staged(epoch, &message).await;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         // Merged rows are copies, whose writes have their events already.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.node.rows.metadata_space.check()?;
         let job = Job::rows(message).with_feed(feed).asked_at(self.asked_ms());
+        let job = if staged.is_some() { job.without_sync() } else { job };
         let done = self.node.rows.submit_at(epoch, job).await?;
         reply(&WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }

@@ -33,6 +33,7 @@ pub mod recount;
 mod references;
 mod remove;
 pub mod scan;
+pub mod staged;
 pub mod stored;
 
 pub use apply::Applied;

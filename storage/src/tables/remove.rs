@@ -4,7 +4,7 @@
 use super::queue::{self, Kind, Work};
 use super::reaction::React;
 use super::stored::Stored;
-use super::{Overlay, Tables, TablesError, fingerprint, k2v, key, leaf_index, with_row};
+use super::{Overlay, Tables, TablesError, fingerprint, k2v, key, leaf_index, staged, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
@@ -83,6 +83,7 @@ impl Tables {
             ranges.push((Space::Fingerprint, fingerprint::leaves_of(table, partition)));
         }
         ranges.push((Space::Fingerprint, leaf_index::entries_of(partition)));
+        ranges.push((Space::Node, staged::of_partition(partition)));
         ranges.push((Space::Counters, prefix.clone()));
         // Who gets the partition again takes over what others have promised, with their rows.
         ranges.push((Space::Promise, prefix.clone()));

@@ -148,7 +148,7 @@ pub(crate) async fn put_on_all(running: &[Running], seed: u64, len: usize) -> Ha
 }
 
 pub(crate) async fn put_on(node: &Arc<Node>, hash: Hash, envelope: Bytes) {
-    let message = PutBlock { block: hash, reference: reference(hash, false), reader: None };
+    let message = PutBlock::new(hash, reference(hash, false));
     let call = node.control.cluster.call(node.id, &message, Body::from(envelope), Duration::from_secs(20));
     call.await.unwrap();
 }

@@ -234,8 +234,7 @@ impl TestCluster {
         let mut entries = Vec::new();
         for plain in plain {
             let block = Hash::of(plain);
-            let put =
-                PutBlock { block, reference: row_bytes(&reference(block, version, owner)), reader: None };
+            let put = PutBlock::new(block, row_bytes(&reference(block, version, owner)));
             let place = Hash::of(block.as_bytes());
             let envelope = block::seal(&Bytes::copy_from_slice(plain), None);
             fanout::write(self.client(), place, put, envelope, |()| Verdict::Accept).await.unwrap();

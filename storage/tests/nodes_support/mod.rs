@@ -229,7 +229,7 @@ impl Nodes {
         let row = object(n);
         let (block_place, row_place) = (Hash::of(hash.as_bytes()), Hash::of(&row.partition_key()));
         until("a write is acknowledged", async || {
-            let put = PutBlock { block: hash, reference: encoded(&reference), reader: None };
+            let put = PutBlock::new(hash, encoded(&reference));
             let done = fanout::write(cluster, block_place, put, envelope.clone(), |()| Verdict::Accept).await;
             if let Err(error) = done {
                 eprintln!("block {n}: {error}");

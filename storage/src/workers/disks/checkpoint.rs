@@ -1,6 +1,7 @@
 //! Checkpointing and crash recovery for the write-ahead records that are stored next to blocks (`write_ahead.rs`). A background task
 //! advances each disk's checkpoint, and at startup the records after the checkpoints are replayed.
 
+use super::staged_rows;
 use crate::blocks::StoredRedo;
 use crate::commit::{CommitError, Job};
 use crate::meta::{Batch, Space};
@@ -79,11 +80,11 @@ pub(crate) async fn replay_all(node: &Arc<Node>, records: Vec<StoredRedo>) -> Re
     while let Some(done) = carried.next().await {
         done?;
     }
-    Ok(())
+    staged_rows::recover(node).await
 }
 
 async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRedo) -> Result<(), RpcError> {
-    let RedoRecord { epoch, write } = match codec::decode(&redo) {
+    let RedoRecord { epoch, write, staged } = match codec::decode(&redo) {
         Ok(redo) => redo,
         Err(error) => {
             tracing::error!(%block, %error, "skipping a write-ahead record that cannot be decoded");
@@ -92,8 +93,15 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
     };
     let _alone = node.blocks.locks.of(&block).write().await;
     let known = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
-    let index = if known { Batch::new() } else { index_entry(block, &location) };
-    let job = Job::block(write, index).without_sync().at_epoch(epoch);
+    let mut entries = if known { Batch::new() } else { index_entry(block, &location) };
+    if let Some(staged) = staged {
+        let tables = node.rows.plane()?.tables;
+        let key = node.rows.blocking(move |rows| Ok(tables.staged_key(&*rows.engine.snapshot(), &staged)?));
+        if let Some(key) = key.await? {
+            entries.put(Space::Node, key, redo);
+        }
+    }
+    let job = Job::block(write, entries).without_sync().at_epoch(epoch);
     match node.rows.plane()?.commit.submit(job).await {
         Ok(done) if !known && done.is_written() => node.blocks.store.remember(&location),
         Ok(_) | Err(CommitError::StaleEpoch) => {}

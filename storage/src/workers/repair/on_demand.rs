@@ -1,7 +1,7 @@
 //! Dispatches the repairs that an operator requests (`hayloft repair`) to the workers that perform them.
 
 use super::{block_scan, recount, scrub, table_sync, verify};
-use crate::workers::disks::{compaction, metadata_compaction, missing_disk, rebalance};
+use crate::workers::disks::{compaction, metadata_compaction, missing_disk, rebalance, staged_rows};
 use crate::workers::gc::reference_scan;
 use crate::workers::layout::layout_sync;
 use crate::workers::{Background, WorkerError};
@@ -28,6 +28,7 @@ pub async fn start(background: &Arc<Background>, repair: Repair) -> Result<(), W
             let lost = background.node.control.layout_store.lost();
             tracing::warn!(partitions = lost.len(), "an operator accepted this node's metadata as complete");
             missing_disk::stop_waiting(&background.node).await?;
+            staged_rows::trust(&background.node).await?;
             for partition in lost {
                 background.node.control.layout_store.refilled(partition).await?;
             }

@@ -1,0 +1,230 @@
+//! The plain write of an object that consists of one block, overlapped with the put of that block (`common/docs/single-block.md`).
+//!
+//! No node stores the rows before the block is durable on a write quorum. Nearby nodes get them when this gateway has seen that quorum.
+//! Distant nodes get them as soon as the nearby copies are durable, and find out for themselves when a distant copy completes it.
+
+use super::put::{Put, put_rounds};
+use crate::body::Body;
+use crate::calls::{Call, start};
+use crate::cluster::Cluster;
+use crate::error::{RemoteCode, RpcError};
+use crate::fanout::FanoutError;
+use crate::message::Class;
+use crate::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
+use crate::message::table::{WriteRows, WriteRowsReply};
+use crate::relay::Relay;
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{QuorumState, Tracker};
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::schema::place_of_block;
+use hayloft_common::stamp::Stamp;
+use hayloft_common::times::CALL_DEADLINE;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Below this round-trip time, sending rows early saves too little to pay for the extra calls.
+const DISTANT: Duration = Duration::from_millis(5);
+/// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
+const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
+
+/// The nearby nodes that have stored the block: all of a write quorum but one.
+#[derive(Clone)]
+struct NearCopies {
+    epoch: u64,
+    nodes: Vec<NodeId>,
+    /// A node is distant if its round-trip time is above this.
+    radius: Duration,
+}
+
+/// What the gateway knows about the block.
+#[derive(Default)]
+struct Progress {
+    near: Option<NearCopies>,
+    is_on_quorum: bool,
+}
+
+/// Sends rows that must wait for their block.
+#[derive(Clone)]
+pub(super) struct AfterBlock {
+    cluster: Arc<Cluster>,
+    block: Hash,
+    progress: watch::Receiver<Progress>,
+    /// The nodes that may have stored the rows through an early call that had no clear answer.
+    unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
+}
+
+/// As [`Relay::put`] followed by [`put`](super::put()). `put.write` is set here.
+///
+/// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
+pub async fn put_with_block(
+    relay: &Relay,
+    (place, stamp, write): (Hash, Stamp, WriteRows),
+    put: PutBlock,
+    envelope: Bytes,
+) -> Result<Put, FanoutError> {
+    let (cluster, block) = (relay.cluster(), put.block);
+    let sealed = cluster.sealed(&write).map_err(|error| FanoutError::NoQuorum {
+        wanted: 1,
+        answered: 0,
+        errors: vec![(cluster.pool().local_id(), error)],
+    })?;
+    let sealed = sealed.unwrap_or_else(|| write.clone());
+    let digest = sealed.digest();
+    let (sender, progress) = watch::channel(Progress::default());
+    let watch_near_copies = async {
+        let near = near_copies(cluster, block, digest).await;
+        sender.send_modify(|progress| progress.near = near);
+        std::future::pending().await
+    };
+    let store_block = async {
+        let put = relay.put(PutBlock { write: Some(sealed), ..put }, envelope);
+        let stored: Result<(), FanoutError> = tokio::select! { biased;
+            stored = put => stored,
+            never = watch_near_copies => never,
+        };
+        stored.map(|()| sender.send_modify(|progress| progress.is_on_quorum = true))
+    };
+    let after = AfterBlock { cluster: cluster.clone(), block, progress, unanswered: Arc::default() };
+    let ((), put) = tokio::try_join!(store_block, put_rounds(cluster, place, stamp, write, Some(after)))?;
+    Ok(put)
+}
+
+/// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.
+async fn near_copies(cluster: &Arc<Cluster>, block: Hash, write: Hash) -> Option<NearCopies> {
+    let layout = cluster.layout();
+    let sets = layout.write_sets(layout.partition_of(&place_of_block(&block))).ok()?;
+    let [set] = &sets[..] else { return None };
+    let mut nodes: Vec<(Duration, NodeId)> = set
+        .iter()
+        .map(|node| (cluster.preference(*node), *node))
+        .filter(|(preference, _)| !preference.down)
+        .map(|(preference, node)| (preference.round_trip, node))
+        .collect();
+    nodes.sort_unstable();
+    let [near @ .., (last, _)] = nodes.get(..cluster.write_quorum(set.len()))? else { return None };
+    let radius = *last / 4;
+    if *last < DISTANT || near.last()?.0 > radius {
+        return None;
+    }
+    let nodes: Vec<NodeId> = near.iter().map(|(_, node)| *node).collect();
+    try_join_all(nodes.iter().map(|node| await_block(cluster, layout.epoch, *node, write))).await.ok()?;
+    Some(NearCopies { epoch: layout.epoch, nodes, radius })
+}
+
+async fn await_block(cluster: &Arc<Cluster>, epoch: u64, node: NodeId, write: Hash) -> Result<(), RpcError> {
+    let request = AwaitBlock { write };
+    let call = cluster.call_at(epoch, node, &request, Body::empty(), UNMEASURED_DEADLINE);
+    tokio::time::timeout(CALL_DEADLINE, call).await.map_err(|_| RpcError::Timeout)?.map(drop)
+}
+
+/// On the node that receives `request`: waits until a write quorum has stored the block at `epoch`.
+pub async fn await_quorum(
+    cluster: &Arc<Cluster>,
+    epoch: u64,
+    request: &WriteAfterBlock,
+) -> Result<(), RpcError> {
+    let layout = cluster.layout();
+    let sets = layout.write_sets(layout.partition_of(&place_of_block(&request.block))).unwrap_or_default();
+    let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
+    let (known, others): (Vec<NodeId>, Vec<NodeId>) =
+        tracker.nodes().partition(|node| request.stored_on.contains(node));
+    for node in known {
+        tracker.ok(node);
+    }
+    let write = request.write.digest();
+    let ask = |node| async move { await_block(cluster, epoch, node, write).await.map(|()| node) };
+    let mut calls: FuturesUnordered<_> = others.into_iter().map(ask).collect();
+    while let Some(answer) = calls.next().await {
+        if let Ok(node) = answer {
+            tracker.ok(node);
+        }
+        if tracker.state() == QuorumState::Reached {
+            return Ok(());
+        }
+    }
+    Err(RpcError::remote(RemoteCode::NotFound, format!("block {} has not reached a quorum", request.block)))
+}
+
+impl AfterBlock {
+    /// Starts the calls of one round.
+    pub(super) fn start_all(
+        &self,
+        epoch: u64,
+        nodes: &[NodeId],
+        write: &Arc<WriteRows>,
+    ) -> FuturesUnordered<Call<WriteRowsReply>> {
+        let call = |node: &NodeId| -> Call<WriteRowsReply> {
+            let (this, node, write) = (self.clone(), *node, write.clone());
+            Box::pin(async move { (node, this.call(epoch, node, write).await) })
+        };
+        nodes.iter().map(call).collect()
+    }
+
+    /// Whether `node` may hold the rows, whatever it answers to a later call.
+    pub(super) fn may_be_at(&self, node: NodeId) -> bool {
+        self.unanswered.lock().contains(&node)
+    }
+
+    async fn call(
+        &self,
+        epoch: u64,
+        node: NodeId,
+        write: Arc<WriteRows>,
+    ) -> Result<(WriteRowsReply, Body), RpcError> {
+        // A node that cannot reach the block's nodes must not hold up the write.
+        let overdue = async {
+            self.on_quorum().await;
+            tokio::time::sleep(self.cluster.hedge_delay(node, Class::Small)).await;
+        };
+        let early = tokio::select! { biased;
+            reply = self.call_early(epoch, node, &write) => reply,
+            () = overdue => None,
+        };
+        if let Some(reply) = early {
+            return Ok(reply);
+        }
+        if !self.on_quorum().await {
+            return Err(RpcError::Unreachable { sent: false, reason: "the block was not stored".into() });
+        }
+        start(&self.cluster, epoch, node, &write, None).await.1
+    }
+
+    /// `None` if the node is not distant, or if the call fails. A node of release 0.2 does not know the message.
+    async fn call_early(
+        &self,
+        epoch: u64,
+        node: NodeId,
+        write: &WriteRows,
+    ) -> Option<(WriteRowsReply, Body)> {
+        let mut progress = self.progress.clone();
+        let near = {
+            let progress = progress.wait_for(|now| now.is_on_quorum || now.near.is_some()).await.ok()?;
+            progress.near.clone().filter(|_| !progress.is_on_quorum)?
+        };
+        if near.epoch != epoch || self.cluster.preference(node).round_trip <= near.radius {
+            return None;
+        }
+        let is_first = self.unanswered.lock().insert(node);
+        let request = WriteAfterBlock { write: write.clone(), block: self.block, stored_on: near.nodes };
+        let call = self.cluster.call_at(epoch, node, &request, Body::empty(), UNMEASURED_DEADLINE);
+        let answer = tokio::time::timeout(CALL_DEADLINE, call).await.ok()?;
+        if is_first && !answer.as_ref().is_err_and(RpcError::maybe_done) {
+            self.unanswered.lock().remove(&node);
+        }
+        answer.ok()
+    }
+
+    /// Waits until the block is durable on a write quorum. False if its put has failed.
+    async fn on_quorum(&self) -> bool {
+        self.cluster.has_bug(PlantedBug::RowBeforeBlock)
+            || self.progress.clone().wait_for(|now| now.is_on_quorum).await.is_ok()
+    }
+}

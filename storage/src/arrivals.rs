@@ -1,0 +1,156 @@
+//! The recent puts of blocks that came with the rows of their object (`common/docs/single-block.md`), by the digest of those rows.
+//!
+//! Other members wait here for a block, and the write of the rows finds out whether a redo record already holds them. Nothing depends on
+//! an entry: without it, the rows are sent later and synced.
+
+use hayloft_common::hash::Hash;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long an entry is kept, and how many are.
+const LIFETIME: Duration = Duration::from_secs(10);
+const MAX_ENTRIES: usize = 32 << 10;
+/// The longest wait for a block on behalf of another member.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest that rows wait for their redo record. A slow data disk must not hold up the metadata.
+const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Absent,
+    /// The block is being written together with the rows.
+    Staging,
+    /// The block and its reference are durable. `round` is the checkpoint round of the redo record that holds the rows, if one does.
+    Stored {
+        epoch: u64,
+        round: Option<u64>,
+    },
+}
+
+#[derive(Default)]
+struct Entries {
+    by_digest: BTreeMap<Hash, watch::Sender<State>>,
+    by_age: VecDeque<(Duration, Hash)>,
+}
+
+impl Entries {
+    fn expire(&mut self, now: Duration) {
+        while let Some(&(since, digest)) = self.by_age.front()
+            && (now.saturating_sub(since) > LIFETIME || self.by_age.len() >= MAX_ENTRIES)
+        {
+            self.by_age.pop_front();
+            self.by_digest.remove(&digest);
+        }
+    }
+}
+
+/// See the module comment.
+#[derive(Default)]
+pub struct Arrivals(Mutex<Entries>);
+
+/// A put in progress. Dropping it reports a failure.
+pub(crate) struct Arrival(watch::Sender<State>);
+
+impl Arrivals {
+    fn entry(&self, digest: Hash, now: Duration) -> watch::Sender<State> {
+        let mut entries = self.0.lock();
+        entries.expire(now);
+        let Entries { by_digest, by_age } = &mut *entries;
+        let create = || {
+            by_age.push_back((now, digest));
+            watch::Sender::new(State::Absent)
+        };
+        by_digest.entry(digest).or_insert_with(create).clone()
+    }
+
+    pub(crate) fn begin(&self, digest: Hash, is_staging: bool, now: Duration) -> Arrival {
+        let state = self.entry(digest, now);
+        if is_staging {
+            replace(&state, State::Absent, State::Staging);
+        }
+        Arrival(state)
+    }
+
+    /// Waits for the block to be stored at `epoch`. False if that takes too long.
+    pub(crate) async fn wait_for_block(&self, digest: Hash, epoch: u64, now: Duration) -> bool {
+        let mut state = self.entry(digest, now).subscribe();
+        let stored = state.wait_for(|state| matches!(state, State::Stored { epoch: at, .. } if *at == epoch));
+        tokio::time::timeout(BLOCK_TIMEOUT, stored).await.is_ok_and(|stored| stored.is_ok())
+    }
+
+    /// The checkpoint round of the redo record that holds these rows for `epoch`. Waits for a record that is being written.
+    pub(crate) async fn round_of(
+        &self,
+        digest: impl FnOnce() -> Hash,
+        epoch: u64,
+        now: Duration,
+    ) -> Option<u64> {
+        {
+            let mut entries = self.0.lock();
+            entries.expire(now);
+            // Most writes have no block, and need not be hashed.
+            entries.by_age.front()?;
+        }
+        let digest = digest();
+        let mut state = self.0.lock().by_digest.get(&digest)?.subscribe();
+        let written = state.wait_for(|state| *state != State::Staging);
+        let state = *tokio::time::timeout(RECORD_TIMEOUT, written).await.ok()?.ok()?;
+        match state {
+            State::Stored { epoch: at, round } if at == epoch => round,
+            _ => None,
+        }
+    }
+}
+
+impl Arrival {
+    pub(crate) fn stored(self, epoch: u64, round: Option<u64>) {
+        self.0.send_replace(State::Stored { epoch, round });
+    }
+}
+
+impl Drop for Arrival {
+    fn drop(&mut self) {
+        replace(&self.0, State::Staging, State::Absent);
+    }
+}
+
+fn replace(state: &watch::Sender<State>, from: State, to: State) {
+    state.send_if_modified(|state| {
+        let changes = *state == from;
+        if changes {
+            *state = to;
+        }
+        changes
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ROWS: Hash = Hash([1; 32]);
+    const NOW: Duration = Duration::ZERO;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_block_counts_only_once_it_is_stored_and_only_at_its_epoch() {
+        let arrivals = Arrivals::default();
+        drop(arrivals.begin(ROWS, true, NOW));
+        assert!(!arrivals.wait_for_block(ROWS, 1, NOW).await);
+        let put = async { arrivals.begin(ROWS, false, NOW).stored(1, None) };
+        assert!(tokio::join!(arrivals.wait_for_block(ROWS, 1, NOW), put).0);
+        assert!(!arrivals.wait_for_block(ROWS, 2, NOW).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rows_wait_briefly_for_their_record() {
+        let arrivals = Arrivals::default();
+        let arrival = arrivals.begin(ROWS, true, NOW);
+        assert_eq!(arrivals.round_of(|| ROWS, 1, NOW).await, None);
+        let put = async { arrival.stored(1, Some(7)) };
+        assert_eq!(tokio::join!(arrivals.round_of(|| ROWS, 1, NOW), put).0, Some(7));
+        assert_eq!(arrivals.round_of(|| ROWS, 2, NOW).await, None);
+        assert_eq!(arrivals.round_of(|| ROWS, 1, 2 * LIFETIME).await, None);
+    }
+}

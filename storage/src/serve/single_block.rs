@@ -1,0 +1,77 @@
+//! Handlers that overlap the write of an object's rows with the put of its only block (`common/docs/single-block.md`).
+
+use super::{Answer, Request, Service, reply};
+use crate::arrivals::Arrival;
+use crate::write_ahead::RedoGuard;
+use hayloft_common::codec;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of, place_of_block};
+use hayloft_proto::body::Body;
+use hayloft_proto::cas;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::Senders;
+use hayloft_proto::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
+use hayloft_proto::message::table::{WriteMode, WriteRows};
+
+fn is_put_of_object(write: &WriteRows) -> bool {
+    write.mode == WriteMode::Put && write.rows.first().is_some_and(|row| row.table == TableId::Object)
+}
+
+impl Service {
+    /// Registers a put that brings rows. Leaves them in `put` only if this node is to stage them.
+    pub(super) fn begin_arrival(
+        &self,
+        peer: NodeId,
+        put: &mut PutBlock,
+    ) -> Result<Option<Arrival>, RpcError> {
+        let Some(write) = put.write.take() else { return Ok(None) };
+        self.authorize(peer, Senders::Gateways, "a client's write")?;
+        let is_staging = self.may_stage(peer, &put.block, &write);
+        let arrival = self.node.blocks.arrivals.begin(write.digest(), is_staging, self.node.env.now());
+        put.write = is_staging.then_some(write);
+        Ok(Some(arrival))
+    }
+
+    /// Recovery serves no rows until it has reached a write quorum of the block's nodes. That costs no availability only if a read of the
+    /// rows needs as many of the same nodes.
+    fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
+        let cluster = &self.node.control.cluster;
+        let layout = cluster.layout();
+        let nodes_of = |place: Hash| {
+            let [mut nodes] =
+                <[_; 1]>::try_from(layout.write_sets(layout.partition_of(&place)).ok()?).ok()?;
+            nodes.sort_unstable();
+            Some(nodes)
+        };
+        let row = write.rows.first().and_then(|row| codec::decode::<ObjectRow>(&row.bytes).ok());
+        let Some(nodes) = row.and_then(|row| nodes_of(place_of(&row.partition_key()))) else { return false };
+        is_put_of_object(write)
+            && cluster.read_quorum(nodes.len()) >= cluster.write_quorum(nodes.len())
+            && nodes_of(place_of_block(block)) == Some(nodes)
+            && self.check_write(peer, &write.rows, &write.events).is_ok()
+    }
+
+    /// If a redo record holds `write`, returns a guard that keeps the checkpoint before that record. The write then needs no sync.
+    pub(super) async fn staged(&self, epoch: u64, write: &WriteRows) -> Option<RedoGuard<'_>> {
+        if !is_put_of_object(write) {
+            return None;
+        }
+        let blocks = &self.node.blocks;
+        let round = blocks.arrivals.round_of(|| write.digest(), epoch, self.node.env.now()).await?;
+        Some(blocks.checkpoints.begin()).filter(|guard| guard.round() == round)
+    }
+
+    pub(super) async fn await_block(&self, Request { epoch, message, .. }: Request<AwaitBlock>) -> Answer {
+        if self.node.blocks.arrivals.wait_for_block(message.write, epoch, self.node.env.now()).await {
+            return reply(&());
+        }
+        Err(RpcError::remote(RemoteCode::NotFound, "the block has not arrived on this node"))
+    }
+
+    pub(super) async fn write_after_block(&self, request: Request<WriteAfterBlock>) -> Answer {
+        let Request { epoch, peer, message, left, .. } = request;
+        cas::await_quorum(&self.node.control.cluster, epoch, &message).await?;
+        self.write_rows(Request { epoch, peer, message: message.write, body: Body::empty(), left }).await
+    }
+}

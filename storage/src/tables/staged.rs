@@ -1,0 +1,51 @@
+//! The entries of staged rows that were found in redo records after a crash and are not applied yet (`common/docs/single-block.md`).
+
+use super::{Tables, TablesError};
+use crate::meta::{KeyRange, Space, View};
+use hayloft_common::codec;
+use hayloft_common::crypt::Generation;
+use hayloft_common::schema::{ObjectRow, Row as _, RowError};
+use hayloft_common::sealing::Sealable as _;
+use hayloft_proto::message::table::{ReadRow, WriteRows};
+
+const PREFIX: &[u8] = b"staged rows:";
+/// The key of the newest generation for which this node has reported its old rows. Every row applied before that is durable.
+pub const SCANNED_GENERATION: &[u8] = b"scanned generation";
+
+/// The entries of all partitions.
+pub fn all() -> KeyRange {
+    KeyRange::prefix(PREFIX)
+}
+
+pub(super) fn of_partition(partition: u16) -> KeyRange {
+    KeyRange::prefix(&[PREFIX, &partition.to_be_bytes()].concat())
+}
+
+/// The partition of an entry.
+pub fn partition_of(key: &[u8]) -> Option<u16> {
+    key.strip_prefix(PREFIX)?.first_chunk().copied().map(u16::from_be_bytes)
+}
+
+impl Tables {
+    /// The key of the entry for `write`. `None` if the crash cannot have lost these rows: the stored row is at least as new, or they
+    /// are of a key generation whose rows were durable already.
+    pub fn staged_key(&self, view: &dyn View, write: &WriteRows) -> Result<Option<Vec<u8>>, TablesError> {
+        let Some(first) = write.rows.first() else { return Ok(None) };
+        let row: ObjectRow = codec::decode(&first.bytes).map_err(RowError::from)?;
+        let scanned = view.get(Space::Node, SCANNED_GENERATION)?;
+        let scanned = scanned.and_then(|bytes| bytes.first_chunk().copied()).map(Generation::from_be_bytes);
+        if row.generation() < scanned {
+            return Ok(None);
+        }
+        let ask =
+            ReadRow { table: first.table, partition_key: row.partition_key(), sort_key: row.sort_key() };
+        // A stored row that is corrupt proves nothing.
+        let stored = self.read_short(view, &ask).ok().flatten();
+        let stored = stored.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok());
+        if stored.is_some_and(|stored| stored.stamp >= row.stamp) {
+            return Ok(None);
+        }
+        let partition = self.partition(&ask.partition_key).to_be_bytes();
+        Ok(Some([PREFIX, &partition, &write.digest().0].concat()))
+    }
+}
