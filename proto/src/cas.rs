@@ -24,8 +24,8 @@ mod put;
 mod with_block;
 
 pub use companions::CompanionRows;
-pub use put::{Put, put};
-pub use with_block::{await_quorum, put_with_block};
+pub use put::{Put, put, put_with_block};
+pub use with_block::await_quorum;
 
 use crate::body::Body;
 use crate::calls::{self, Call};

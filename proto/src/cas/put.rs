@@ -2,12 +2,14 @@
 //! can be retried without being applied twice.
 
 use super::Tried;
-use super::with_block::AfterBlock;
+use super::with_block::{self, AfterBlock};
 use crate::calls::start_all;
 use crate::cluster::Cluster;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
 use crate::feed::Receipt;
+use crate::message::block::PutBlock;
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
+use crate::relay::Relay;
 use bytes::Bytes;
 use hayloft_common::cas::{Sets, Try};
 use hayloft_common::hash::Hash;
@@ -71,8 +73,23 @@ pub async fn put(
     put_rounds(cluster, place, stamp, WriteRows { mode: WriteMode::Put, rows, events }, None).await
 }
 
+/// As [`Relay::put`] followed by [`put`], but overlapped. `put.write` is set here.
+///
+/// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
+pub async fn put_with_block(
+    relay: &Relay,
+    (place, stamp, write): (Hash, Stamp, WriteRows),
+    put: PutBlock,
+    envelope: Bytes,
+) -> Result<Put, FanoutError> {
+    let (store_block, after) = with_block::begin(relay, &write, put, envelope)?;
+    let ((), put) =
+        tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(after)))?;
+    Ok(put)
+}
+
 /// `after` holds the rows back until their block is stored.
-pub(super) async fn put_rounds(
+async fn put_rounds(
     cluster: &Arc<Cluster>,
     place: Hash,
     stamp: Stamp,

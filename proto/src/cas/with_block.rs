@@ -3,7 +3,6 @@
 //! No node stores the rows before the block is durable on a write quorum. Nearby nodes get them when this gateway has seen that quorum.
 //! Distant nodes get them as soon as the nearby copies are durable, and find out for themselves when a distant copy completes it.
 
-use super::put::{Put, put_rounds};
 use crate::body::Body;
 use crate::calls::{Call, start};
 use crate::cluster::Cluster;
@@ -22,7 +21,6 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of_block;
-use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -61,17 +59,15 @@ pub(super) struct AfterBlock {
     unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// As [`Relay::put`] followed by [`put`](super::put()). `put.write` is set here.
-///
-/// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
-pub async fn put_with_block(
-    relay: &Relay,
-    (place, stamp, write): (Hash, Stamp, WriteRows),
+/// Returns the future that puts the block, and the sender of `write`, which follows its progress.
+pub(super) fn begin<'a>(
+    relay: &'a Relay,
+    write: &WriteRows,
     put: PutBlock,
     envelope: Bytes,
-) -> Result<Put, FanoutError> {
+) -> Result<(impl Future<Output = Result<(), FanoutError>> + use<'a>, AfterBlock), FanoutError> {
     let (cluster, block) = (relay.cluster(), put.block);
-    let sealed = cluster.sealed(&write).map_err(|error| FanoutError::NoQuorum {
+    let sealed = cluster.sealed(write).map_err(|error| FanoutError::NoQuorum {
         wanted: 1,
         answered: 0,
         errors: vec![(cluster.pool().local_id(), error)],
@@ -79,12 +75,12 @@ pub async fn put_with_block(
     let sealed = sealed.unwrap_or_else(|| write.clone());
     let digest = sealed.digest();
     let (sender, progress) = watch::channel(Progress::default());
-    let watch_near_copies = async {
-        let near = near_copies(cluster, block, digest).await;
-        sender.send_modify(|progress| progress.near = near);
-        std::future::pending().await
-    };
-    let store_block = async {
+    let store_block = async move {
+        let watch_near_copies = async {
+            let near = near_copies(cluster, block, digest).await;
+            sender.send_modify(|progress| progress.near = near);
+            std::future::pending().await
+        };
         let put = relay.put(PutBlock { write: Some(sealed), ..put }, envelope);
         let stored: Result<(), FanoutError> = tokio::select! { biased;
             stored = put => stored,
@@ -92,9 +88,7 @@ pub async fn put_with_block(
         };
         stored.map(|()| sender.send_modify(|progress| progress.is_on_quorum = true))
     };
-    let after = AfterBlock { cluster: cluster.clone(), block, progress, unanswered: Arc::default() };
-    let ((), put) = tokio::try_join!(store_block, put_rounds(cluster, place, stamp, write, Some(after)))?;
-    Ok(put)
+    Ok((store_block, AfterBlock { cluster: cluster.clone(), block, progress, unanswered: Arc::default() }))
 }
 
 /// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.
