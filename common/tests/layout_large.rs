@@ -92,7 +92,8 @@ fn a_coded_layout_with_a_full_queue_fits_into_a_message() {
     let (first, _) = computed(None, &roles(0..NODES, 3), &CODED);
     assert!(first.usable(StorageClass::Coded) >= first.coded_bound() / 10 * 9);
     let halves = first.halves_by_node(StorageClass::Coded, None);
-    assert_eq!(halves[&node(7)], first.halves_on(node(7), StorageClass::Coded, None));
+    let share = |partition| first.share(node(7), partition, StorageClass::Coded).halves();
+    assert_eq!(halves[&node(7)], first.partitions_of(node(7)).into_iter().map(share).sum::<u64>());
     let mut active = ActiveLayout::empty(CODED, 8);
     for version in 1..=MAX_QUEUED as u64 + 2 {
         active = active.apply(Layout { version, ..first.clone() }).unwrap();

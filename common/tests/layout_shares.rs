@@ -114,7 +114,7 @@ fn a_witness_is_in_every_partition_and_adds_no_space() {
     let (layout, explanation) = compute(None, &roles, &COPIES, 8).unwrap();
     let witness = layout.witness().unwrap();
     assert_eq!(layout.partitions_of(witness).len(), 256);
-    assert_eq!(layout.halves_on(witness, Standard, None), 0);
+    assert_eq!(layout.halves_by_node(Standard, None)[&witness], 0);
     assert_holds(&layout, 6, 99);
     assert_eq!(layout.usable(Standard), layout.usable(Coded));
     assert_eq!(explanation.statistics.total_capacity, 14 * TB);
@@ -237,7 +237,7 @@ proptest! {
         prop_assert_eq!(layout.partition_size, next(None, &roles, COPIES).partition_size);
         prop_assert!((layout.usable(Standard)..=layout.coded_bound()).contains(&layout.usable(Coded)));
         for (id, role) in &roles {
-            prop_assert!(layout.usable(Coded) / 256 * layout.halves_on(*id, Coded, None) / 2 <= role.capacity);
+            prop_assert!(layout.usable(Coded) / 256 * layout.halves_by_node(Coded, None).get(id).unwrap_or(&0) / 2 <= role.capacity);
             for partition in layout.partitions_of(*id) {
                 let nodes = layout.nodes_of(partition).unwrap().into_iter();
                 let left = nodes.filter(|other| roles[other].zone != role.zone);

@@ -30,17 +30,8 @@ impl Layout {
         u64::try_from((total - largest).min(total * 2 / 3)).unwrap_or(u64::MAX)
     }
 
-    /// Half blocks that `node` stores for one block of `class` in each partition. If `next` is given, those that it stores
+    /// Half blocks that each node stores for one block of `class` in each partition. If `next` is given, those that it stores
     /// during the change to that layout, when it keeps what covers both of its shares.
-    pub fn halves_on(&self, node: NodeId, class: StorageClass, next: Option<&Self>) -> u64 {
-        let halves = |partition: Partition| {
-            let later = next.map_or(Share::Nothing, |next| next.share(node, partition, class));
-            self.share(node, partition, class).join(later).halves()
-        };
-        (0..self.partitions()).map(|partition| halves(Partition(partition as u16))).sum()
-    }
-
-    /// [`Self::halves_on`] for every node that holds a partition in either layout, in one pass.
     pub fn halves_by_node(&self, class: StorageClass, next: Option<&Self>) -> BTreeMap<NodeId, u64> {
         let mut halves: BTreeMap<NodeId, u64> = BTreeMap::new();
         for partition in (0..self.partitions()).map(|partition| Partition(partition as u16)) {
@@ -61,7 +52,7 @@ impl Layout {
         self.roles.iter().find(|(_, role)| role.witness).map(|(node, _)| *node)
     }
 
-    /// [`Self::halves_on`] for coded data and all nodes in order, in one pass.
+    /// [`Self::halves_by_node`] for coded data and all nodes in order.
     fn coded_halves(&self) -> Vec<u64> {
         let mut halves = vec![0; self.nodes.len()];
         for (node, share) in self.assignment.iter().flatten().zip(self.shares.iter().flatten()) {
