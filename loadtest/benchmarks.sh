@@ -1,24 +1,26 @@
 #!/usr/bin/env bash
-# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about half an hour. Needs root and an idle machine.
+# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about 40 minutes. Needs root and an idle machine.
 #
 #     loadtest/benchmarks.sh [SECTION...]
 #
 # The sections are the functions in `sections` below; the default is all. Each writes its tables to target/benchmarks/SECTION.txt.
-# HAYLOFT_BIN names a directory with programs that are already built, HAYLOFT_STORES one that stores.sh has filled.
+# The last one, `page`, measures nothing: it regenerates the page's marked tables, its charts and the README's headline from the JSON files there.
+# HAYLOFT_BIN names a directory with programs that are already built, HAYLOFT_STORES one that stores.sh has filled, and
+# HAYLOFT_RESULTS another directory for the results.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(stores encryption one_client contention writes migration wan outage recovery)
-results=$PWD/target/benchmarks
+sections=(distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery page)
+results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
 
-if [ -z "${HAYLOFT_BIN:-}" ]; then
+if [ -z "${HAYLOFT_BIN:-}" ] && [ "$*" != page ]; then
     # Separately: the load tester would turn on the simulator's hooks in the daemons.
     cargo build --release --locked -p hayloft
     cargo build --release --locked -p hayloft-loadtest
 fi
-[ -n "${HAYLOFT_STORES:-}" ] || loadtest/stores.sh target/stores garage minio seaweedfs
+[ -n "${HAYLOFT_STORES:-}" ] || [ "$*" = page ] || loadtest/stores.sh target/stores garage minio seaweedfs
 PATH=${HAYLOFT_BIN:-$PWD/target/release}:$PATH
 peers=${HAYLOFT_STORES:-$PWD/target/stores}
 
@@ -51,10 +53,28 @@ s3_field() {
     python3 -c 'import json, sys; v = json.load(sys.stdin)["s3"][sys.argv[1]]; print(v[0] if isinstance(v, list) else v)' "$2" <"$work/$1.json"
 }
 
-stores() {
-    hayloft-loadtest beside --peer garage="$peers/garage" --peer minio="$peers/minio" --peer seaweedfs="$peers/seaweedfs" \
-        --seconds 2 --warm-up 0.5 --medium-count 8 --list-keys 3000 --only put/,get/,1MiB,64MiB,list
+# Runs a command of clients/benchmarks.
+python_section() {
+    PYTHONPATH=loadtest/clients python3 -m benchmarks "$1" "$results"
 }
+
+distance() { python_section distance; }
+thin_uplink() { python_section thin_uplink; }
+photos() { python_section photos; }
+memory() { python_section memory; }
+tls() { python_section tls; }
+page() { python_section page; }
+
+# Compares all stores with $2 copies, and saves the result as $1.json.
+# No warm-up: the requests in flight at its end would use measured time without being counted, which penalises the slower stores.
+compare_stores() {
+    rm -f "$results/$1.json"
+    hayloft-loadtest beside --unencrypted --peer garage="$peers/garage" --peer minio="$peers/minio" --peer seaweedfs="$peers/seaweedfs" \
+        --copies "$2" --seconds 1.3 --warm-up 0 --medium-count 4 --only put/,get/1KiB,64MiB --json "$results/$1.json"
+}
+
+stores() { compare_stores stores 3; }
+one_node() { compare_stores one_node 1; }
 
 encryption() {
     hayloft-loadtest beside --unencrypted --rounds 5 --seconds 1 --warm-up 0.3 --medium-count 4 --list-keys 3000 \

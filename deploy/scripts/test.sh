@@ -100,7 +100,7 @@ client_tools() {
     unpack_proxies
     python_tools
     .venv/bin/ruff check --no-cache
-    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py
+    .venv/bin/mypy --strict --ignore-missing-imports --cache-dir=target/mypy deploy/scripts/{imports,check_charts}.py loadtest/clients/benchmarks
     # The console's scripts are served as they are; only their checks need anything installed.
     npm install --silent --no-package-lock --no-audit --no-fund --prefix gateway/console
     npm run --silent check --prefix gateway/console

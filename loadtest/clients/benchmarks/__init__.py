@@ -1,0 +1,1 @@
+"""The measurements of `loadtest/benchmarks.sh` that combine several programs, and the generator of the benchmarks page."""

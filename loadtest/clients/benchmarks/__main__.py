@@ -1,0 +1,44 @@
+"""Takes one measurement, or regenerates the benchmarks page from the results. `loadtest/benchmarks.sh` runs both."""
+
+import argparse
+import json
+import pathlib
+import signal
+import sys
+import tempfile
+
+from . import page
+from .clusters import BenchmarkError
+from .measure import MEASUREMENTS, Plan
+
+ROOT = pathlib.Path(__file__).resolve().parents[3]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python3 -m benchmarks", description=__doc__)
+    parser.add_argument("command", choices=[*MEASUREMENTS, "page"])
+    parser.add_argument("results", type=pathlib.Path, help="the directory of the run's JSON files")
+    parser.add_argument("--smoke", action="store_true", help="tiny sizes and one round, to check that a measurement works")
+    parser.add_argument("--sysctl", action="append", default=[], metavar="NAME=VALUE", help="for the emulated hosts")
+    arguments = parser.parse_args()
+    if arguments.command == "page":
+        print("\n".join([*page.update(arguments.results, ROOT), f"wrote {page.PAGE}"]))
+        return
+    file = arguments.results / f"{arguments.command}.json"
+    arguments.results.mkdir(parents=True, exist_ok=True)
+    # A failed measurement must not leave an earlier run's figures for the page.
+    file.unlink(missing_ok=True)
+    with tempfile.TemporaryDirectory(prefix="hayloft-benchmark-") as work:
+        plan = Plan(pathlib.Path(work), arguments.smoke, [f"--sysctl={setting}" for setting in arguments.sysctl])
+        result = MEASUREMENTS[arguments.command](plan)
+    file.write_text(json.dumps({**result, "smoke": plan.smoke, "sysctl": arguments.sysctl}, indent=1))
+    print(page.comparison(result, "").text if "stores" in result else json.dumps(result))
+
+
+if __name__ == "__main__":
+    # Like Ctrl-C, SIGTERM stops the clusters and unmounts the disks.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        main()
+    except BenchmarkError as error:
+        sys.exit(f"error: {error}")

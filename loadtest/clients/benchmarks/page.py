@@ -1,0 +1,228 @@
+"""Turns a run's JSON files into the tables and charts of the benchmarks page, and the README's headline.
+
+A block of the page lies between `<!-- generated: NAME -->` and `<!-- end -->`.
+A block whose results are missing is left as it is.
+"""
+
+import json
+import pathlib
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from statistics import median
+
+from .chart import Bar, Panel, number, svg
+from .clusters import BenchmarkError, Json
+
+PAGE = pathlib.Path("loadtest/docs/benchmarks.md")
+LINK_MB_PER_SECOND = 125
+STORES = {
+    "hayloft": "Hayloft",
+    "unencrypted": "Hayloft, unencrypted",
+    "garage": "Garage",
+    "minio": "MinIO",
+    "seaweedfs": "SeaweedFS",
+    "hayloft-http": "Encrypted, HTTP",
+    "hayloft-tls": "Encrypted, TLS",
+    "unencrypted-http": "Unencrypted, HTTP",
+    "unencrypted-tls": "Unencrypted, TLS",
+}
+OTHER_STORES = {"garage", "minio", "seaweedfs"}
+SYNCED = {"yes": "Everything", "content": "Content only", "no": "Nothing"}
+OPERATIONS = {"put": "PUT", "upload": "PUT", "get": "GET", "download": "GET"}
+SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET = "put/1KiB/c64", "get/1KiB/c64", "upload/64MiB/c4", "download/64MiB/c4"
+
+Read = Callable[[str], Json]
+
+
+@dataclass(frozen=True)
+class Block:
+    text: str
+    chart_title: str = ""
+    panels: tuple[Panel, ...] = ()
+
+
+def table(rows: list[list[str]]) -> str:
+    rule = ["---", *["---:"] * (len(rows[0]) - 1)]
+    return "\n".join(f"| {' | '.join(row)} |" for row in [rows[0], rule, *rows[1:]])
+
+
+def title(case: str) -> str:
+    """`put/1KiB/c64` as `PUT 1 KiB, 64 clients`."""
+    parts = re.fullmatch(r"(put|get|upload|download)/(\d+)(\w+)/c(\d+)(/again)?", case)
+    if not parts:
+        raise BenchmarkError(f"the page has no row for the case {case}: add it to benchmarks/page.py")
+    return f"{OPERATIONS[parts[1]]} {parts[2]} {parts[3]}, {parts[4]} clients" + (", repeated" if parts[5] else "")
+
+
+def is_stream(case: str) -> bool:
+    return case.startswith(("upload/", "download/"))
+
+
+def rounds(store: Json, case: str) -> list[Json]:
+    found = [each for each in store["cases"] if each["name"] == case]
+    # Another store's failed requests are shown in the table. Hayloft's are a bug.
+    has_errors = store["name"] not in OTHER_STORES and any(each["errors"] for each in found)
+    if not found or store.get("failures") or has_errors:
+        raise BenchmarkError(f"{store['name']} has failures, or no result for {case}: measure it again")
+    return found
+
+
+def rate(store: Json, case: str) -> float:
+    return float(median(each["mb_per_second" if is_stream(case) else "ops_per_second"] for each in rounds(store, case)))
+
+
+def cell(store: Json, case: str) -> str:
+    cpu_ms = median(each["usage"]["daemons"]["cpu_us_per_op"] for each in rounds(store, case)) / 1000
+    text = f"{number(rate(store, case))}{' MB/s' if is_stream(case) else '/s'} ({number(cpu_ms)} ms)"
+    failed = sum(each["errors"] for each in rounds(store, case))
+    return f"{text}, {failed} failed" if failed else text
+
+
+def heading(store: Json) -> str:
+    version = re.search(r"\d{4}-\d\d-\d\d|\d+(\.\d+)+", store["version"]) if store["name"] in OTHER_STORES else None
+    return STORES[store["name"]] + (f" {version[0]}" if version else "")
+
+
+def comparison(result: Json, chart_title: str) -> Block:
+    stores = result["stores"]
+    rows = [["", *map(heading, stores)]]
+    if all("promise" in store for store in stores):
+        rows.append(["Synced before the response", *(SYNCED[store["promise"]["synced"]] for store in stores)])
+    for case in dict.fromkeys(each["name"] for store in stores for each in store["cases"]):
+        rows.append([title(case), *(cell(store, case) for store in stores)])
+    peaks = (max(each["usage"]["daemons"]["peak_mib"] for each in store["cases"]) for store in stores)
+    rows.append(["Peak memory of all servers", *(f"{number(peak)} MiB" for peak in peaks)])
+    panels = (
+        Panel(
+            title(case),
+            "MB/s" if is_stream(case) else "requests/s",
+            [Bar(STORES[store["name"]], rate(store, case), store["name"] not in OTHER_STORES) for store in stores],
+        )
+        for case in (SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET)
+    )
+    return Block(table(rows), f"{chart_title}; longer bars are better", tuple(panels))
+
+
+def spread(values: list[float], unit: str) -> list[str]:
+    """The cells for the median and the range of the rounds."""
+    extremes = f"{number(min(values))} to {number(max(values))}" if len(values) > 1 else "One run"
+    return [f"{number(median(values))} {unit}", extremes]
+
+
+def distance(read: Read) -> Block:
+    result = read("distance")
+    download = result["download_mb_per_second"]
+    shares = [100 * each / LINK_MB_PER_SECOND for each in download]
+    rows = [
+        ["Request", "Median", "Range of the rounds"],
+        ["One PUT of 64 KiB", *spread(result["small_put_round_trips"], "round trips")],
+        ["One PUT of 64 MiB, the first large one", *spread(result["first_put_seconds"], "s")],
+        ["One PUT of 64 MiB, directly after another", *spread(result["put_seconds"], "s")],
+        ["One PUT of 1 GiB", *spread(result["upload_mb_per_second"], "MB/s")],
+        ["One GET of 1 GiB, with no replica in the gateway's zone", *spread(download, "MB/s")],
+        ["The same, as a share of the link", *spread(shares, "%")],
+    ]
+    settings = ", ".join(f"`{setting}`" for setting in result["sysctl"]) or "the kernel's defaults"
+    return Block(f"{table(rows)}\n\nTCP settings of the hosts: {settings}.")
+
+
+def thin_uplink(read: Read) -> Block:
+    result = read("thin_uplink")
+    states = {"idle": "Idle uplink", "busy": "Beside an upload"}
+    figures = {"median": "Median PUT of 1 KiB", "max": "Slowest PUT of 1 KiB"}
+    rows, panels = [["", "Median", "Range of the rounds"]], []
+    for figure, name in figures.items():
+        series = {label: result[f"{state}_{figure}_ms"] for state, label in states.items()}
+        rows += [[f"{name}, {label.lower()}", *spread(values, "ms")] for label, values in series.items()]
+        panels.append(Panel(name, "milliseconds", [Bar(label, median(values)) for label, values in series.items()]))
+    rows.append(["Rate of the upload", *spread(result["bulk_mb_per_second"], "MB/s")])
+    return Block(table(rows), "Latency on a 10 Mbit/s uplink; shorter bars are better", tuple(panels))
+
+
+def photos(read: Read) -> Block:
+    result = read("photos")
+    one, three = result["one_node_seconds"], result["three_copies_seconds"]
+    ratios = [slow / fast for slow, fast in zip(three, one, strict=True)]
+    rows = [
+        ["600 photos, 4 transfers", "Median", "Range of the rounds"],
+        ["One node", *spread(one, "s")],
+        ["Three copies", *spread(three, "s")],
+        ["Three copies, relative to one node", *spread(ratios, "times")],
+    ]
+    return Block(table(rows))
+
+
+def memory(read: Read) -> Block:
+    result = read("memory")
+    rows = [[f"16 {kind}s of 1 GiB", f"{result[f'{kind}_mib'][0]} MiB"] for kind in ("upload", "download")]
+    return Block(table([["Concurrent transfers", "The gateway's peak memory"], *rows]))
+
+
+BLOCKS: dict[str, Callable[[Read], Block]] = {
+    "stores": lambda read: comparison(read("stores"), "Throughput with three copies"),
+    "one_node": lambda read: comparison(read("one_node"), "Throughput of one node"),
+    "tls": lambda read: comparison(read("tls"), "Throughput with and without encryption and TLS"),
+    "distance": distance,
+    "thin_uplink": thin_uplink,
+    "photos": photos,
+    "memory": memory,
+}
+
+
+def headline(read: Read) -> str:
+    hayloft = next(store for store in read("stores")["stores"] if store["name"] == "hayloft")
+    small_put, small_get, large_put, large_get = (
+        number(rate(hayloft, case)) for case in (SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET)
+    )
+    round_trips, seconds = (median(read("distance")[name]) for name in ("small_put_round_trips", "put_seconds"))
+    return f"""\
+Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced, encrypted copies. The
+[benchmarks]({PAGE}) have the method, the [cost of encryption]({PAGE}#encryption), and the same cases for Garage, MinIO and SeaweedFS.
+
+| Case | Result |
+| --- | --- |
+| 1 KiB objects, 64 clients | {small_put} PUT/s, {small_get} GET/s |
+| 64 MiB objects, 4 clients | {large_put} MB/s up, {large_get} MB/s down |
+| Three data centres 100 ms apart (emulated) | A PUT takes {round_trips:.1f} round trips for 64 KiB, and {seconds:.1f} s for 64 MiB |
+"""  # noqa: E501
+
+
+def replace(text: str, pattern: str, content: str) -> str:
+    """Replaces what lies between the pattern's two groups."""
+    text, count = re.subn(pattern, lambda found: found[1] + content + found[2], text, flags=re.DOTALL)
+    if count != 1:
+        raise BenchmarkError(f"a page has {count} places that match {pattern}, but needs one: restore its markers")
+    return text
+
+
+def update(results: pathlib.Path, root: pathlib.Path) -> list[str]:
+    """Rewrites the pages and charts of the repository at `root`, or none on an error. Returns a line per skipped block."""
+
+    def read(name: str) -> Json:
+        result: Json = json.loads((results / f"{name}.json").read_text())
+        if result.get("smoke"):
+            raise BenchmarkError(f"{name}.json comes from a run with --smoke: measure it at full size")
+        return result
+
+    page, readme = root / PAGE, root / "README.md"
+    files, skipped = {page: page.read_text()}, []
+    for name, generate in BLOCKS.items():
+        try:
+            block = generate(read)
+        except FileNotFoundError as missing:
+            skipped.append(f"{name} is unchanged: there is no {missing.filename}")
+            continue
+        content = f"\n{block.text}\n\n"
+        if block.panels:
+            files[page.parent / "charts" / f"{name}.svg"] = svg(block.chart_title, list(block.panels))
+            content = f"\n![{block.chart_title}](charts/{name}.svg)\n{content}"
+        files[page] = replace(files[page], rf"(<!-- generated: {name} -->\n).*?(<!-- end -->)", content)
+    try:
+        files[readme] = replace(readme.read_text(), r"(\n## Performance\n\n).*?(\n## |\Z)", headline(read))
+    except FileNotFoundError as missing:
+        skipped.append(f"the README is unchanged: there is no {missing.filename}")
+    for path, text in files.items():
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+    return skipped
