@@ -1,5 +1,6 @@
 """Helpers for clusters with erasure coding or a witness: failures, replacement, and what the disks hold."""
 
+import contextlib
 import dataclasses
 import os
 import pathlib
@@ -8,9 +9,11 @@ import signal
 import time
 from collections.abc import Callable
 from typing import Any
+from urllib.error import URLError
 
 from conftest import Cluster, has_ended
 from machines import parsed
+from metrics import scrape
 
 Json = dict[str, Any]
 MIB = 1 << 20
@@ -204,3 +207,16 @@ def disk_usage(node: Json) -> int:
             except FileNotFoundError:  # Compacted meanwhile.
                 continue
     return total
+
+
+def wait_for_metrics(cluster: Cluster, *names: str) -> None:
+    """Waits until each of these metrics is above zero on some member that runs."""
+
+    def check() -> None:
+        moved: set[str] = set()
+        for process in cluster.info["processes"]:
+            with contextlib.suppress(URLError):
+                moved |= {name for name, value in scrape(f"http://{process['admin_addr']}").items() if value > 0}
+        assert set(names) - moved == set()
+
+    eventually(check)

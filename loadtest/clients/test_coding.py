@@ -140,16 +140,24 @@ def test_a_copy_made_while_a_zone_is_down_outlives_its_source_and_another_zone(c
     source = put(s3, "source", 3 * MIB, **CODED)
     wait_until_trimmed(coded, len(source.body))
     lost, _, away = shares.members(coded)
+    kept = put(s3, "kept", MIB, **CODED)
+    wait_until_trimmed(coded, size_of([source, kept]))
     shares.stop(away)
     copy = Stored({"Bucket": "dev", "Key": "copy"}, source.body)
     s3.copy_object(**copy.request, CopySource=source.request, **CODED)
     s3.delete_object(**source.request)
     read_all(coded, [copy])
+    shares.wait_for_metrics(
+        coded,
+        *(f"hayloft_block_{name}" for name in ["fragments", "fragment_bytes", "trim_bytes"]),
+        *(f"hayloft_cluster_{name}" for name in ["fragment_bytes", "trim_bytes", "partitions_without_spare"]),
+        *(f"hayloft_cluster_coded_{name}" for name in ["capacity_bytes", "free_bytes"]),
+    )
     shares.bring_back(coded, away)
     shares.wait_until_verified(coded)
-    wait_until_trimmed(coded, len(copy.body))
+    wait_until_trimmed(coded, size_of([copy, kept]))
     shares.destroy(lost)
-    read_all(coded, [copy])
+    read_all(coded, [copy, kept])
 
 
 def status_of_get(cluster: Cluster, stored: Stored) -> int:

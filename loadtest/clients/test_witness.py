@@ -64,6 +64,7 @@ def test_writes_go_on_while_a_site_is_down_and_the_spool_drains_afterwards(own_c
     meanwhile = [put(s3, "meanwhile", 2 * MIB + 1), shares.put_in_parts(s3, "parts")]
     objects += meanwhile
     wait_for_spool(own_cluster, size_of(meanwhile))
+    shares.wait_for_metrics(own_cluster, "hayloft_witness_spool_used_bytes", "hayloft_witness_spool_limit_bytes")
     read_all(own_cluster, objects)
     shares.bring_back(own_cluster, away)
     wait_until_drained(own_cluster, size_of(objects))
