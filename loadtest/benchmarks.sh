@@ -55,11 +55,14 @@ s3_field() {
 
 # Runs a command of clients/benchmarks.
 python_section() {
-    PYTHONPATH=loadtest/clients python3 -m benchmarks "$1" "$results"
+    PYTHONPATH=loadtest/clients python3 -m benchmarks "$1" "$results" "${@:2}"
 }
 
-distance() { python_section distance; }
-thin_uplink() { python_section thin_uplink; }
+# The TCP settings that the manual recommends for distant sites, as options.
+mapfile -t tuned < <(sed -n 's/^\(net[^ ]*\) = /--sysctl=\1=/p' deploy/sysctl/60-hayloft.conf)
+
+distance() { python_section distance "${tuned[@]}"; }
+thin_uplink() { python_section thin_uplink "${tuned[@]}"; }
 photos() { python_section photos; }
 memory() { python_section memory; }
 tls() { python_section tls; }

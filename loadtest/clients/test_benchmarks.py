@@ -77,7 +77,8 @@ def test_tables_have_the_medians_and_the_other_text_stays(root: pathlib.Path, re
         assert row in text
     assert handwritten(text) == handwritten((ROOT / page.PAGE).read_text())
     assert "| 2,000 PUT/s, 2,000 GET/s |" in readme and "1.2 round trips for 64 KiB, and 2.0 s for 64 MiB" in readme
-    assert re.findall("(?m)^#.*", readme) == re.findall("(?m)^#.*", (ROOT / "README.md").read_text())
+    before, _, rest = (ROOT / "README.md").read_text().partition("## Performance")
+    assert readme.startswith(before) and readme.endswith(rest[rest.index("\n", rest.index("| Three data centres")) :])
     page.update(results, root)
     assert ((root / page.PAGE).read_text(), (root / "README.md").read_text()) == (text, readme)
 

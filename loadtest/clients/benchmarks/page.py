@@ -171,13 +171,14 @@ BLOCKS: dict[str, Callable[[Read], Block]] = {
 
 
 def headline(read: Read) -> str:
+    """The README's section "Performance", down to the third row of its table."""
     hayloft = next(store for store in read("stores")["stores"] if store["name"] == "hayloft")
     small_put, small_get, large_put, large_get = (
         number(rate(hayloft, case)) for case in (SMALL_PUT, SMALL_GET, LARGE_PUT, LARGE_GET)
     )
     round_trips, seconds = (median(read("distance")[name]) for name in ("small_put_round_trips", "put_seconds"))
     return f"""\
-Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced, encrypted copies. The
+Measured on one two-core virtual machine that the client, the gateway and all storage nodes share, with three synced copies. The first three rows are with encryption. The
 [benchmarks]({PAGE}) have the method, the [cost of encryption]({PAGE}#encryption), and the same cases for Garage, MinIO and SeaweedFS.
 
 | Case | Result |
@@ -219,7 +220,9 @@ def update(results: pathlib.Path, root: pathlib.Path) -> list[str]:
             content = f"\n![{block.chart_title}](charts/{name}.svg)\n{content}"
         files[page] = replace(files[page], rf"(<!-- generated: {name} -->\n).*?(<!-- end -->)", content)
     try:
-        files[readme] = replace(readme.read_text(), r"(\n## Performance\n\n).*?(\n## |\Z)", headline(read))
+        files[readme] = replace(
+            readme.read_text(), r"(\n## Performance\n\n).*?\| Three data centres [^\n]*\n()", headline(read)
+        )
     except FileNotFoundError as missing:
         skipped.append(f"the README is unchanged: there is no {missing.filename}")
     for path, text in files.items():
