@@ -27,9 +27,9 @@ use std::time::Duration;
 /// Questions under way at once.
 const AT_ONCE: usize = 64;
 const MISSING_BLOCK: &str = "missing block";
-/// How often two replicas are compared before they count as different, and the pause between comparisons.
-const COMPARE_ATTEMPTS: usize = 6;
-const PAUSE: Duration = Duration::from_secs(1);
+/// How often a replica is asked before it counts as different or unreachable, and the pause between attempts.
+pub(super) const ATTEMPTS: usize = 6;
+pub(super) const PAUSE: Duration = Duration::from_secs(1);
 pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
 type Wrong = Option<(&'static str, String, Verdict)>;
@@ -329,8 +329,9 @@ pub(super) async fn replicas(
             continue;
         }
         let mut last = Ok(Vec::new());
-        for look in 0..COMPARE_ATTEMPTS {
+        for look in 0..ATTEMPTS {
             if look > 0 {
+                node.control.cluster.pool().probe(peer);
                 tokio::time::sleep(PAUSE).await;
             }
             last = differing_tables(node, peer, partition).await;

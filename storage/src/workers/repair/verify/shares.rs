@@ -2,7 +2,7 @@
 //!
 //! With whole copies, each node's check of its own copy says the same. With shares, what one node lacks says little by itself.
 
-use super::ask::{DEADLINE, describe, is_still_down, is_wanted};
+use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
 use super::findings::{LOST_BLOCK, StepFindings};
 use super::rows::{Claim, Page};
 use crate::node::Node;
@@ -12,6 +12,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::BlockRefRow;
 use hayloft_proto::body::Body;
+use hayloft_proto::error::RpcError;
 use hayloft_proto::message::sync::HaveBlocks;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -77,25 +78,55 @@ async fn survey(
         if is_still_down(node, peer, found) {
             return Ok(None);
         }
-        let error =
-            match cluster.call(peer, &ask, Body::empty(), DEADLINE).await.map(|(reply, _)| reply.shares()) {
-                Ok(theirs) if theirs.len() == all.len() => {
-                    all.iter_mut().zip(theirs).for_each(|(shares, share)| shares.push(share));
-                    continue;
-                }
-                Ok(theirs) => format!("it answered for {} of {} blocks", theirs.len(), all.len()),
-                Err(error) => error.to_string(),
-            };
+        let call = || cluster.call(peer, &ask, Body::empty(), DEADLINE);
+        let answer = call_with_reconnect(call, || cluster.pool().probe(peer)).await;
+        let error = match answer.map(|(reply, _)| reply.shares()) {
+            Ok(theirs) if theirs.len() == all.len() => {
+                all.iter_mut().zip(theirs).for_each(|(shares, share)| shares.push(share));
+                continue;
+            }
+            Ok(theirs) => format!("it answered for {} of {} blocks", theirs.len(), all.len()),
+            Err(error) => error.to_string(),
+        };
         found.unreachable(peer, partition, &error);
         return Ok(None);
     }
     Ok(Some(all))
 }
 
+/// Repeats a call for a few seconds while there is no connection. After a peer's restart, calls fail at once until the pool's backoff
+/// has passed, although the peer is up. `reconnect` ends that backoff.
+async fn call_with_reconnect<T, F: Future<Output = Result<T, RpcError>>>(
+    call: impl Fn() -> F,
+    reconnect: impl Fn(),
+) -> Result<T, RpcError> {
+    for _ in 1..ATTEMPTS {
+        match call().await {
+            Err(RpcError::Unreachable { .. }) => reconnect(),
+            answer => return answer,
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    call().await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use Share::{Fragment, Nothing, Whole};
+    use std::cell::Cell;
+    use std::future::ready;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_is_unreachable_only_if_reconnecting_does_not_help() {
+        for (reconnects_needed, is_reached) in [(0, true), (2, true), (ATTEMPTS, false)] {
+            let reconnects = Cell::new(0);
+            let refused = || RpcError::Unreachable { sent: false, reason: "refused".into() };
+            let call = || ready(if reconnects.get() < reconnects_needed { Err(refused()) } else { Ok(()) });
+            let answer = call_with_reconnect(call, || reconnects.set(reconnects.get() + 1)).await;
+            assert_eq!(answer.is_ok(), is_reached, "{reconnects_needed}");
+        }
+    }
 
     #[test]
     fn a_block_is_lost_if_it_cannot_be_rebuilt_and_has_no_spare_if_it_just_can() {
