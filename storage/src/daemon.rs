@@ -210,8 +210,8 @@ pub async fn start_wrapped(
         pending_replay,
         planted: parts.planted,
     });
-    let space = MetadataSpace::new(parts.metadata_disk);
-    let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit));
+    let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
+    let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
     let (started, asked, asked_by_client) = (env.now(), LastUse::default(), LastUse::default());
     let node = Arc::new(Node {
@@ -243,6 +243,11 @@ pub async fn start_wrapped(
     membership.start();
     start_workers(&background);
     Ok(Running { node, background, server })
+}
+
+/// Keeps the disks' live usage equal to the block index (invariant B9).
+fn usage_counter(store: blocks::BlockStore) -> commit::IndexObserver {
+    Arc::new(move |old, new| store.entry_changed(old, new))
 }
 
 /// The planted bugs by which a node loses state when it restarts.

@@ -65,7 +65,8 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
     for seed in 0..300 {
         let (hash, envelope) = block(seed, 300);
         let location = source.blocks.store.put(hash, envelope).await.unwrap();
-        source.rows.engine.commit(index_entry(hash, &location), true).unwrap();
+        let entry = Job::entries(index_entry(hash, &location));
+        source.rows.plane().unwrap().commit.submit(entry).await.unwrap();
         hashes.push(hash);
     }
     for node in [source, node] {

@@ -47,8 +47,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
     assert!(stats.iter().all(|disk| disk.health == Health::Healthy && disk.dead_bytes < 4096));
     // Deleting frees files, and counts dead bytes in segments.
     for hash in &hashes {
-        let location = index.remove(hash).unwrap();
-        store.delete(hash, &location).await.unwrap();
+        let location = release(&store, &index, hash).await;
         store.delete(hash, &location).await.unwrap();
         if location.place == DiskAddress::Plain {
             assert!(matches!(store.get(hash, &location).await, Err(BlockError::Missing { .. })));
@@ -73,7 +72,7 @@ async fn what_changes_while_blocks_are_counted_counts_once() {
     }
     let store = BlockStore::open(vec![memory(&disk)], IDENTITY, small(), inline_env()).unwrap();
     for hash in &hashes[..25] {
-        store.delete(hash, &index.remove(hash).unwrap()).await.unwrap();
+        release(&store, &index, hash).await;
     }
     for seed in 100..110 {
         put(&store, &index, seed, 200).await;
@@ -204,7 +203,8 @@ async fn the_configured_capacity_and_the_reserve_are_kept() {
     let limited = DiskConfig { capacity: Some(10_000), ..memory(&disk) };
     let store = try_open(vec![limited], &index).unwrap();
     let mut count = 0;
-    while store.put(block(count, 2000).0, block(count, 2000).1).await.is_ok() {
+    while let Ok(location) = store.put(block(count, 2000).0, block(count, 2000).1).await {
+        store.entry_changed(None, Some(location));
         count += 1;
     }
     assert_eq!(count, 5, "the capacity may be exceeded by one block, not by two");

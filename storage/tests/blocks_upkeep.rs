@@ -7,11 +7,13 @@ use hayloft_common::hash::Hash;
 use hayloft_proto::body::Body;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::sync::DiskPosition;
-use hayloft_storage::blocks::Purpose;
+use hayloft_storage::blocks::format::segment_path;
+use hayloft_storage::blocks::{DiskAddress, Purpose};
+use hayloft_storage::commit::Job;
 use hayloft_storage::daemon::Running;
 use hayloft_storage::disk::MemoryDisk;
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
-use hayloft_storage::node::Node;
+use hayloft_storage::node::{Node, index_entry};
 use hayloft_storage::workers::disks::{compaction, rebalance};
 use hayloft_storage::workers::repair::{read_ahead, scrub};
 use hayloft_storage::workers::{self, Background, Next, Report, Worker, WorkerError};
@@ -257,6 +259,52 @@ async fn a_block_written_over_unindexed_bytes_is_counted_once() {
     alone.crash(1).await;
     tokio::time::sleep(Duration::from_mins(1)).await;
     assert_eq!(counted(alone.node()).await.iter().max(), Some(&12));
+}
+
+/// The bytes of a put that is cancelled or refused get no index entry, and of two concurrent puts one replaces the other's.
+#[tokio::test(start_paused = true)]
+async fn only_indexed_bytes_count_as_live() {
+    let alone = Alone::start(&[MemoryDisk::new("a")], 1).await;
+    let (store, commit) = (&alone.node().blocks.store, &alone.node().rows.plane().unwrap().commit);
+    // One packed block, and one with a file of its own.
+    for seed in [0, 2] {
+        let (hash, envelope) = block(seed, len_of(seed));
+        commit.submit(Job::references(vec![reference(hash, false)])).await.unwrap();
+        store.put(hash, envelope.clone()).await.unwrap();
+        assert_eq!(store.live_bytes(), 0);
+        for _ in 0..2 {
+            let location = store.put(hash, envelope.clone()).await.unwrap();
+            commit.submit(Job::entries(index_entry(hash, &location))).await.unwrap();
+            assert_eq!(store.stats().await.unwrap()[0].blocks, 1);
+        }
+        commit.submit(Job::release_regardless(hash)).await.unwrap();
+        assert_eq!(store.live_bytes(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
+    let disks = [MemoryDisk::new("a")];
+    let mut alone = Alone::start(&disks, 1).await;
+    for seed in (0..90).step_by(3) {
+        assert!(put(alone.node(), seed).await);
+    }
+    // The next periodic round begins with these blocks on the disk. It reads the first segment, and then pauses.
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    scrub::cancel(alone.background()).await.unwrap();
+    alone.machine.settings.scrub_interval = Duration::from_hours(1);
+    alone.crash(0).await;
+    let variable = async |name: &str| scrub::variables(alone.background()).await.unwrap()[name].clone();
+    while variable("scrub-began").await == "never" {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    let location = alone.node().blocks.locate(block(0, len_of(0)).0).await.unwrap().unwrap();
+    let DiskAddress::Packed { segment, offset } = location.place else { panic!("it is not packed") };
+    assert!(disks[0].flip_bit(&segment_path(segment), 8 * (u64::from(offset) + 100)));
+    scrub::start(alone.background()).await.unwrap();
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    assert_eq!(variable("scrub-bad-copies").await, "1");
 }
 
 #[tokio::test(start_paused = true)]

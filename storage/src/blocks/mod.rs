@@ -167,8 +167,8 @@ impl BlockStore {
         self.0.counted.load(Ordering::Acquire)
     }
 
-    /// Computes disk usage from `index`, which must be the index as it was when the store was opened. Puts and deletes may run
-    /// concurrently. Call this once. Blocks its thread.
+    /// Computes disk usage from `index`, which must be the index as it was when the store was opened.
+    /// [`BlockStore::entry_changed`] may run concurrently. Call this once. Blocks its thread.
     pub fn count(&self, index: &dyn BlockIndex) {
         let volumes = self.0.disks.read().volumes.clone();
         index.for_each(&mut |_, location| {
@@ -308,10 +308,8 @@ impl BlockStore {
 
     /// Frees a block's space. Its index entry must have been removed durably, and no other entry may name the same place (see
     /// [`Location::same_place`]). The deletion is not synced, so a crash may leave the data as an orphan. A missing block is not an error.
-    /// Call this only once per location, because it updates the usage counters.
     pub async fn delete(&self, hash: &Hash, location: &Location) -> Result<(), BlockError> {
         let volume = self.volume(location)?;
-        volume.usage.lock().remove(location);
         if let Some(metrics) = self.0.metrics.get() {
             metrics.delete_counter.inc();
         }

@@ -119,17 +119,18 @@ impl BlockStore {
         counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
     }
 
-    /// Subtracts a location from the disk's live usage, without deleting its data.
-    pub fn forget(&self, location: &Location) {
-        if let Ok(volume) = self.volume(location) {
-            volume.usage.lock().remove(location);
+    /// Updates the live usage after a block's index entry has changed from `old` to `new`. Must be called once for every change.
+    pub fn entry_changed(&self, old: Option<Location>, new: Option<Location>) {
+        let disks = self.0.disks.read();
+        if let Some(new) = new
+            && let Some(volume) = disks.volumes.get(&new.disk)
+        {
+            volume.usage.lock().add(&new);
         }
-    }
-
-    /// Adds a location to the disk's live usage, for an index entry that did not exist when usage was counted.
-    pub fn remember(&self, location: &Location) {
-        if let Ok(volume) = self.volume(location) {
-            volume.usage.lock().add(location);
+        if let Some(old) = old
+            && let Some(volume) = disks.volumes.get(&old.disk)
+        {
+            volume.usage.lock().remove(&old);
         }
     }
 
@@ -184,15 +185,6 @@ impl BlockStore {
             Ok(())
         })
         .await
-    }
-
-    /// Sets what is known to be live in a sealed segment, unless that is still being counted.
-    pub fn set_live(&self, disk: DiskId, segment: u32, blocks: u64, bytes: u64) {
-        if let Ok(volume) = self.volume_of(disk)
-            && self.is_counted()
-        {
-            volume.usage.lock().set_live(segment, blocks, bytes);
-        }
     }
 
     /// Removes a sealed segment that no index entry names, or will.

@@ -1,5 +1,8 @@
-//! In-memory accounting of a disk's usage: the index's contents when the store was opened, plus later puts and deletes. The initial count
-//! runs concurrently with those, so counters may be negative until it has finished. Sizes are on-disk sizes, including headers and padding.
+//! In-memory accounting of a disk's usage: the index's contents when the store was opened, plus every later change of an index entry. The
+//! initial count runs concurrently with those, so counters may be negative until it has finished. Sizes are on-disk sizes, including
+//! headers and padding.
+//!
+//! Puts and deletes do not change the live counts. A put may be cancelled, refused or repeated, so only the index knows what is live.
 
 use super::format::{HEADER, record_size};
 use super::index::{DiskAddress, Location};
@@ -66,13 +69,6 @@ impl Usage {
 
     pub(super) fn forget_segment(&mut self, segment: u32) {
         self.segments.remove(&segment);
-    }
-
-    /// Sets a segment's live counts to the result of a scan.
-    pub(super) fn set_live(&mut self, segment: u32, live_blocks: u64, live_bytes: u64) {
-        if let Some(usage) = self.segments.get_mut(&segment) {
-            usage.live = Live { blocks: live_blocks as i64, bytes: live_bytes as i64 };
-        }
     }
 
     /// Resets the live counts before a recount.

@@ -283,9 +283,6 @@ impl Volume {
         self.event(Event::WriteWorked);
         // If another writer's sync failed meanwhile, this write may not be durable either.
         self.need_trust()?;
-        // Counted even if it replaced a file: that may have been left by a crash, with no index entry and so uncounted.
-        // The caller, who knows the index, subtracts an entry that it replaces.
-        self.usage.lock().add(&location);
         Ok(location)
     }
 
@@ -330,12 +327,8 @@ impl Volume {
                 self.event(Event::WriteWorked);
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
-                    self.usage.lock().add(&location);
                     drop(ticket.queue_space);
-                    if ticket.reply.send(Ok(location)).is_err() {
-                        // The caller gave up: the block will never be in the index, it is dead.
-                        self.usage.lock().remove(&location);
-                    }
+                    let _ = ticket.reply.send(Ok(location));
                 }
             }
             Err(error) => {

@@ -30,4 +30,4 @@ pub use job::{CommitError, FeedOfWrite, Job, Outcome};
 pub use queue::{CommitQueue, Config};
 pub use stats::StatsNow;
 pub use watchers::{Watcher, Watchers};
-pub use writer::EpochSource;
+pub use writer::{EpochSource, IndexObserver};

@@ -3,7 +3,7 @@
 use super::job::{CommitError, Job, Outcome};
 use super::stats::{Stats, StatsNow};
 use super::watchers::Watchers;
-use super::writer::{EpochSource, Waiting, Writer};
+use super::writer::{EpochSource, IndexObserver, Waiting, Writer};
 use crate::k2v::K2v;
 use crate::limits::DEFAULT_LEAF_INDEX_ROWS;
 use crate::meta::{Batch, Engine};
@@ -62,6 +62,18 @@ impl CommitQueue {
         config: Config,
         epoch: EpochSource,
     ) -> Self {
+        Self::start_observed(env, engine, tables, config, epoch, Arc::new(|_, _| {}))
+    }
+
+    /// As [`CommitQueue::start`], and reports the changes of the block index to `index_observer`.
+    pub fn start_observed(
+        env: &Env,
+        engine: Arc<dyn Engine>,
+        tables: Tables,
+        config: Config,
+        epoch: EpochSource,
+        index_observer: IndexObserver,
+    ) -> Self {
         let (jobs, waiting) = mpsc::channel(config.queue.max(1));
         let max_bytes = config.queue_bytes.clamp(1, u32::MAX as usize >> 4);
         let stats = Arc::new(Stats::default());
@@ -76,6 +88,7 @@ impl CommitQueue {
             stats: stats.clone(),
             k2v: k2v.clone(),
             watchers: watchers.clone(),
+            index_observer,
         };
         env.spawn("commit", owner.run(waiting));
         Self { jobs, bytes: Arc::new(Semaphore::new(max_bytes)), max_bytes, stats, k2v, watchers }
@@ -122,6 +135,7 @@ struct Owner {
     stats: Arc<Stats>,
     k2v: Arc<K2v>,
     watchers: Arc<Watchers>,
+    index_observer: IndexObserver,
 }
 
 impl Owner {
@@ -143,6 +157,7 @@ impl Owner {
                 stats: self.stats.clone(),
                 k2v: self.k2v.clone(),
                 watchers: self.watchers.clone(),
+                index_observer: self.index_observer.clone(),
             };
             // `work` is dropped unfinished only when the node stops. That closes the reply channels, so callers get `Stopped`.
             let fsync = self.config.fsync;

@@ -5,7 +5,7 @@ use super::stats::Stats;
 use super::watchers::Watchers;
 use crate::blocks::Location;
 use crate::k2v::K2v;
-use crate::meta::{Batch, Engine, MetaError, Space};
+use crate::meta::{Batch, Engine, MetaError, Space, View};
 use crate::tables::queue::{self, Entry, Work};
 use crate::tables::{Overlay, Tables, TablesError};
 use bytes::Bytes;
@@ -29,6 +29,12 @@ pub(super) struct Waiting {
 /// Returns the node's current layout epoch.
 pub type EpochSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 
+/// Is called with the old and the new location for every change of the block index, after the commit and before its jobs are answered.
+pub type IndexObserver = Arc<dyn Fn(Option<Location>, Option<Location>) + Send + Sync>;
+
+/// The old and the new location of a block.
+type IndexChange = (Option<Location>, Option<Location>);
+
 /// Writes a group of jobs. Runs on a blocking thread.
 pub(super) struct Writer {
     pub(super) engine: Arc<dyn Engine>,
@@ -39,6 +45,7 @@ pub(super) struct Writer {
     pub(super) stats: Arc<Stats>,
     pub(super) k2v: Arc<K2v>,
     pub(super) watchers: Arc<Watchers>,
+    pub(super) index_observer: IndexObserver,
 }
 
 impl Writer {
@@ -57,7 +64,11 @@ impl Writer {
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
             let batch = overlay.into_batch();
             let concerned = self.watchers.concerned(&batch);
+            let changes = index_changes(&*snapshot, &batch)?;
             self.commit(batch)?;
+            for (old, new) in changes {
+                (self.index_observer)(old, new);
+            }
             for watchers in concerned {
                 watchers.send_replace(());
             }
@@ -226,6 +237,17 @@ impl Writer {
         self.stats.syncs.fetch_add(u64::from(self.fsync), Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// What `batch` changes in the block index of `before`. A corrupt entry counts as none.
+fn index_changes(before: &dyn View, batch: &Batch) -> Result<Vec<IndexChange>, MetaError> {
+    let decode = |entry: &Bytes| Location::decode(entry).ok();
+    let mut changes = Vec::new();
+    for (key, new) in batch.with_prefix(Space::BlockIndex, &[]) {
+        let old = before.get(Space::BlockIndex, key)?;
+        changes.push((old.as_ref().and_then(decode), new.and_then(decode)));
+    }
+    Ok(changes)
 }
 
 /// Replaces or removes a block's index entry if it equals `from`. Returns whether it did.

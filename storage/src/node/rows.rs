@@ -27,6 +27,7 @@ pub struct Rows {
     pub engine: Arc<dyn Engine>,
     pub metadata_space: MetadataSpace,
     commit_config: commit::Config,
+    index_observer: commit::IndexObserver,
     plane: OnceLock<DataPlane>,
     inline_reads: InlineReads,
 }
@@ -38,9 +39,10 @@ impl Rows {
         engine: Arc<dyn Engine>,
         metadata_space: MetadataSpace,
         commit_config: commit::Config,
+        index_observer: commit::IndexObserver,
     ) -> Self {
         let (plane, inline_reads) = (OnceLock::new(), InlineReads::default());
-        Self { env, control, engine, metadata_space, commit_config, plane, inline_reads }
+        Self { env, control, engine, metadata_space, commit_config, index_observer, plane, inline_reads }
     }
 
     /// The tables, once there is a layout.
@@ -54,7 +56,8 @@ impl Rows {
             let cluster = self.control.cluster.clone();
             let epoch = Arc::new(move || cluster.layout().epoch);
             let (engine, config) = (self.engine.clone(), self.commit_config.clone());
-            let commit = CommitQueue::start(&self.env, engine, tables, config, epoch);
+            let observer = self.index_observer.clone();
+            let commit = CommitQueue::start_observed(&self.env, engine, tables, config, epoch, observer);
             DataPlane { tables, commit }
         }))
     }

@@ -117,7 +117,7 @@ impl Service {
             object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
-        let (mut put, mut replaced) = (None, None);
+        let (mut put, mut replaced, mut spooled) = (None, None, None);
         let job = match before {
             // Deduplicated: the bytes are here already, only the reference is new.
             Some(location)
@@ -131,7 +131,7 @@ impl Service {
             _ => {
                 let layout = self.node.control.cluster.layout();
                 let partition = layout.partition_of(&place_of_block(&block));
-                let _spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
+                spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
                 let stray = put.insert(self.background.block_work.watch_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
                 let redo = RedoRecord { epoch, write };
@@ -139,7 +139,7 @@ impl Service {
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
                 stray.lies_at(location);
-                replaced = before;
+                replaced = before.filter(|_| replaces_fragment);
                 let mut entries = index_entry(block, &location);
                 if layout.minimum_share(self.node.id, partition) != Share::Whole {
                     let work = [(partition.0, Work::TrimBlock { block })];
@@ -150,18 +150,16 @@ impl Service {
             }
         };
         let mut done = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
+        // The spool's usage includes the block only from its commit on.
+        drop(spooled);
         refuse_deleted(&done.refused)?;
         if done.is_written() {
             guard.committed();
             if let Some(stray) = put {
                 stray.committed();
             }
-            match replaced {
-                Some(location) if replaces_fragment => {
-                    block_copies::free(&self.node, &block, &location).await;
-                }
-                Some(location) => self.node.blocks.store.forget(&location),
-                None => {}
+            if let Some(location) = replaced {
+                block_copies::free(&self.node, &block, &location).await;
             }
         }
         done.rows.truncate(rows);

@@ -7,7 +7,8 @@ use hayloft_common::env::{BlockingJob, Env, RealTasks, TaskFuture, TaskHandle, T
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_storage::blocks::{
-    BlockConfig, BlockIndex, BlockStore, DiskConfig, Identity, MemoryIndex, OpenError, ScanDepth, ScanItem,
+    BlockConfig, BlockIndex, BlockStore, DiskConfig, Identity, Location, MemoryIndex, OpenError, ScanDepth,
+    ScanItem,
 };
 use hayloft_storage::disk::MemoryDisk;
 use std::sync::Arc;
@@ -95,8 +96,16 @@ pub(crate) fn block(seed: u64, len: usize) -> (Hash, Bytes) {
 pub(crate) async fn put(store: &BlockStore, index: &MemoryIndex, seed: u64, len: usize) -> Hash {
     let (hash, envelope) = block(seed, len);
     let location = store.put(hash, envelope).await.unwrap();
-    index.insert(hash, location);
+    store.entry_changed(index.insert(hash, location), Some(location));
     hash
+}
+
+/// Removes a block's index entry and then its bytes, as the daemon does. Returns where it was.
+pub(crate) async fn release(store: &BlockStore, index: &MemoryIndex, hash: &Hash) -> Location {
+    let location = index.remove(hash).unwrap();
+    store.entry_changed(Some(location), None);
+    store.delete(hash, &location).await.unwrap();
+    location
 }
 
 pub(crate) async fn get(store: &BlockStore, index: &MemoryIndex, hash: &Hash) -> Bytes {

@@ -1,8 +1,7 @@
 //! Operations on this node's copy of one block: store, move, trim, discard as corrupt, and release.
 //!
 //! Invariant B8: a task that removes or replaces a copy holds the block's lock exclusively, from reading the index to its last change
-//! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes, and
-//! of two copies exactly one remains counted.
+//! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes.
 
 use super::block_fragments;
 use super::block_state::StrayBytes;
@@ -91,10 +90,8 @@ pub(crate) async fn store(
     drop(memory);
     node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
     stray.committed();
-    match old {
-        Some(old) if old.same_place(&new) => node.blocks.store.forget(&old),
-        Some(old) => free(node, &block, &old).await,
-        None => {}
+    if let Some(old) = old.filter(|old| !old.same_place(&new)) {
+        free(node, &block, &old).await;
     }
     Ok(u64::from(new.len))
 }
@@ -219,7 +216,6 @@ pub(crate) async fn relocate(
     let new = in_time(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
     if new.same_place(from) {
         stray.committed();
-        node.blocks.store.forget(&new);
         return Ok(Moved::NotThere);
     }
     stray.lies_at(new);
@@ -229,10 +225,8 @@ pub(crate) async fn relocate(
         return Ok(Moved::NotThere);
     }
     stray.committed();
-    if to == from.disk && from.place != DiskAddress::Plain {
-        // Its whole segment is about to go.
-        node.blocks.store.forget(from);
-    } else {
+    // A packed block that stays on its disk is being compacted, and its whole segment is about to go.
+    if to != from.disk || from.place == DiskAddress::Plain {
         free(node, &block, from).await;
     }
     Ok(Moved::Bytes(len))

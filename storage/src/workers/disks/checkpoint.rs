@@ -95,9 +95,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
     let index = if known { Batch::new() } else { index_entry(block, &location) };
     let job = Job::block(write, index).without_sync().at_epoch(epoch);
     match node.rows.plane()?.commit.submit(job).await {
-        Ok(done) if !known && done.is_written() => node.blocks.store.remember(&location),
-        Ok(_) | Err(CommitError::StaleEpoch) => {}
-        Err(error) => return Err(error.into()),
+        Ok(_) | Err(CommitError::StaleEpoch) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }

@@ -12,7 +12,7 @@
 
 use super::block_copies::{Moved, entries_in_segment, lies_in, relocate, wait_for_puts};
 use super::scan_batch::ScanBatch;
-use crate::blocks::{DiskId, Location};
+use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::workers::repair::pull::reading;
@@ -66,6 +66,13 @@ struct Chosen {
     blocks: Vec<Hash>,
     /// Whether anything before it could not be read.
     damaged: bool,
+}
+
+/// The segments of a disk that compaction may choose from.
+struct Candidates {
+    disk: DiskUse,
+    appending: Option<u32>,
+    segments: BTreeMap<u32, SegmentUsage>,
 }
 
 impl Worker for Compaction {
@@ -129,17 +136,36 @@ impl Compaction {
         let node = &background.node;
         let now = node.env.now();
         self.skipped.lock().retain(|_, until| *until > now);
-        let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
-        let mut best: Option<(u64, Chosen)> = None;
+        let mut disks = Vec::new();
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
             let appending = tokio::time::timeout(SEAL_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
+            disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
+        }
+        self.best(background, &disks, asked)?;
+        // A record looks dead until its index entry is committed. So the file sizes from before this wait are compared with the live
+        // counts from after it. If the wait fails, sealing the segment reports that.
+        let _ = wait_for_puts(node).await;
+        for Candidates { disk, segments, .. } in &mut disks {
+            let after = node.blocks.store.segments(disk.disk);
+            let update = |(segment, before): (&u32, &SegmentUsage)| {
+                Some((*segment, SegmentUsage { file_bytes: before.file_bytes, ..*after.get(segment)? }))
+            };
+            *segments = segments.iter().filter_map(update).collect();
+        }
+        self.best(background, &disks, asked)
+    }
+
+    fn best(&self, background: &Background, disks: &[Candidates], asked: bool) -> Option<Chosen> {
+        let least = if asked { 0 } else { u64::from(background.settings.compact_dead_percent.max(1)) };
+        let mut best: Option<(u64, Chosen)> = None;
+        for Candidates { disk, appending, segments } in disks {
             let least = if disk.tight { least.min(TIGHT_PERCENT) } else { least };
-            for (segment, usage) in node.blocks.store.segments(disk.disk) {
+            for (&segment, usage) in segments {
                 let dead = usage.dead_bytes();
                 let share = dead * 100 / usage.file_bytes.max(1);
                 let all_dead = usage.live_blocks == 0;
-                let open = appending == Some(segment);
+                let open = *appending == Some(segment);
                 let worth = match (open, asked) {
                     (true, false) => dead >= MIN_DEAD_BYTES || (all_dead && dead > HEADER_BYTES),
                     (true, true) => dead > HEADER_BYTES,

@@ -9,7 +9,7 @@
 
 use super::block_scan;
 use super::pull::reading;
-use crate::blocks::format::{plain_hash, record_size};
+use crate::blocks::format::plain_hash;
 use crate::blocks::{DiskAddress, DiskId, Location, ScanItem, SegmentUsage};
 use crate::meta::Space;
 use crate::node::Node;
@@ -52,7 +52,6 @@ struct State {
 struct Counting {
     segment: u32,
     blocks: u64,
-    bytes: u64,
     before: SegmentUsage,
 }
 
@@ -80,7 +79,10 @@ struct Position {
     bytes: u64,
 }
 
-/// Begins a round now; one that is under way hurries.
+/// Asks for a complete round, because one that is under way may already be past the damage that the operator suspects.
+///
+/// A periodic round is abandoned for it. A requested round is finished first, so that repeated requests cannot keep the scrub from ever
+/// reaching the end of a disk.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
@@ -88,10 +90,9 @@ pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
         .block_work
         .change_round(node, NAME, |round| {
             round.paused = false;
-            if round.began_ms.is_some() {
-                round.asked = true;
-            } else {
-                round.wanted = Some(now);
+            round.wanted = Some(now);
+            if !round.asked {
+                round.began_ms = None;
             }
         })
         .await?;
@@ -217,8 +218,8 @@ struct StepResult {
     position: Position,
     bytes: u64,
     blocks: u64,
-    /// Of the present segment.
-    live: (u64, u64),
+    /// Live blocks of the present segment.
+    live: u64,
     /// The segment that was read to its end in this step, if it was.
     segment_done: Option<u32>,
     /// Segments in which something could not be read.
@@ -260,9 +261,6 @@ impl Scrub {
         let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
         found.damaged.extend(lacks.map(|live| live.segment));
         let faults = self.see_to(background, disk, &found).await?;
-        if let Some(live) = live {
-            node.blocks.store.set_live(disk, live.segment, live.blocks, live.bytes);
-        }
         report.count(found.blocks, found.bytes);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
         let encoded = codec::encode(&cursor);
@@ -330,8 +328,7 @@ impl Scrub {
         if from.segment != segment || from.offset == 0 {
             *counting = Counting { segment, before: now, ..Counting::default() };
         }
-        counting.blocks += found.live.0;
-        counting.bytes += found.live.1;
+        counting.blocks += found.live;
         let whole = counting.segment == segment && found.segment_done.is_some() && counting.before == now;
         (whole && !found.damaged.contains(&segment)).then_some(*counting)
     }
@@ -353,9 +350,8 @@ fn read_segment(node: &Node, disk: DiskId, position: Position) -> Result<StepRes
     let offset = if segment == position.segment { position.offset } else { 0 };
     let Ok(records) = node.blocks.store.scan_segment(disk, segment, offset) else { return Ok(found) };
     let batch = ScanBatch::read(node, records, STEP_BYTES)?;
-    let live_bytes = batch.live.iter().map(|(_, location)| record_size(location.len as usize)).sum();
     (found.bytes, found.blocks) = (batch.bytes, batch.records);
-    found.live = (batch.live.len() as u64, live_bytes);
+    found.live = batch.live.len() as u64;
     found.damaged.extend(batch.damaged.then_some(segment));
     found.segment_done = batch.next.is_none().then_some(segment);
     (found.position.segment, found.position.offset) =
