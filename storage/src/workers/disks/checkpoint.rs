@@ -103,9 +103,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
     }
     let job = Job::block(write, entries).without_sync().at_epoch(epoch);
     match node.rows.plane()?.commit.submit(job).await {
-        Ok(done) if !known && done.is_written() => node.blocks.store.remember(&location),
-        Ok(_) | Err(CommitError::StaleEpoch) => {}
-        Err(error) => return Err(error.into()),
+        Ok(_) | Err(CommitError::StaleEpoch) => Ok(()),
+        Err(error) => Err(error.into()),
     }
-    Ok(())
 }
