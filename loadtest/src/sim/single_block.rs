@@ -73,8 +73,8 @@ async fn a_block_on_one_node(site: Site) -> Option<usize> {
     tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
     world.crash(GATEWAY, true, 0);
     world.crash(0, true, 0);
-    world.network.reset(GATEWAY, 1);
-    world.network.reset(GATEWAY, 2);
+    // The other nodes close the silent connections, so what the gateway has sent them is lost.
+    sleep(30 * SECOND).await;
     world.network.heal_all();
     // The other nodes cannot fetch from node 0, and it cannot reach them.
     let between_nodes = [(0, 1), (1, 0), (0, 2), (2, 0)];
