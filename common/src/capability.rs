@@ -74,6 +74,7 @@ capabilities! {
     ChangeFeed since Release(0, 3), AllMembers, "change feeds (notifications, `hayloft watch` and replication)";
     Shares since Release(0, 3), AllMembers, "erasure coding and witnesses";
     PartitionCount since Release(0, 3), AllMembers, "a number of partitions other than 256";
+    StagedRows since Release(0, 3), StorageNodes, "uploads of small files with one disk sync";
 }
 
 /// One use of a capability.

@@ -25,7 +25,7 @@ mod with_block;
 
 pub use companions::CompanionRows;
 pub use put::{Put, put, put_with_block};
-pub use with_block::await_quorum;
+pub use with_block::{RowsOfBlock, await_quorum};
 
 use crate::body::Body;
 use crate::calls::{self, Call};

@@ -3,6 +3,7 @@
 //! Other members wait here for a block, and the write of the rows finds out whether a redo record already holds them. Nothing depends on
 //! an entry: without it, the rows are sent later and synced.
 
+use crate::blocks::Location;
 use hayloft_common::hash::Hash;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,15 +18,25 @@ const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest that rows wait for their redo record. A slow data disk must not hold up the metadata.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The redo record that holds staged rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Record {
+    /// The checkpoint round in which it was written.
+    pub(crate) round: u64,
+    /// It is found only as long as this block stays at this location.
+    pub(crate) block: Hash,
+    pub(crate) location: Location,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Absent,
     /// The block is being written together with the rows.
     Staging,
-    /// The block and its reference are durable. `round` is the checkpoint round of the redo record that holds the rows, if one does.
+    /// The block and its reference are durable.
     Stored {
         epoch: u64,
-        round: Option<u64>,
+        record: Option<Record>,
     },
 }
 
@@ -80,13 +91,13 @@ impl Arrivals {
         tokio::time::timeout(BLOCK_TIMEOUT, stored).await.is_ok_and(|stored| stored.is_ok())
     }
 
-    /// The checkpoint round of the redo record that holds these rows for `epoch`. Waits for a record that is being written.
-    pub(crate) async fn round_of(
+    /// The redo record that holds these rows for `epoch`. Waits for a record that is being written.
+    pub(crate) async fn record_of(
         &self,
         digest: impl FnOnce() -> Hash,
         epoch: u64,
         now: Duration,
-    ) -> Option<u64> {
+    ) -> Option<Record> {
         {
             let mut entries = self.0.lock();
             entries.expire(now);
@@ -98,15 +109,15 @@ impl Arrivals {
         let written = state.wait_for(|state| *state != State::Staging);
         let state = *tokio::time::timeout(RECORD_TIMEOUT, written).await.ok()?.ok()?;
         match state {
-            State::Stored { epoch: at, round } if at == epoch => round,
+            State::Stored { epoch: at, record } if at == epoch => record,
             _ => None,
         }
     }
 }
 
 impl Arrival {
-    pub(crate) fn stored(self, epoch: u64, round: Option<u64>) {
-        self.0.send_replace(State::Stored { epoch, round });
+    pub(crate) fn stored(self, epoch: u64, record: Option<Record>) {
+        self.0.send_replace(State::Stored { epoch, record });
     }
 }
 
@@ -129,6 +140,7 @@ fn replace(state: &watch::Sender<State>, from: State, to: State) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blocks::{DiskAddress, DiskId};
 
     const ROWS: Hash = Hash([1; 32]);
     const NOW: Duration = Duration::ZERO;
@@ -146,11 +158,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rows_wait_briefly_for_their_record() {
         let arrivals = Arrivals::default();
+        let place = DiskAddress::Packed { segment: 1, offset: 0 };
+        let location = Location { disk: DiskId(1), place, len: 1, fragment: None };
+        let record = Record { round: 7, block: Hash([2; 32]), location };
         let arrival = arrivals.begin(ROWS, true, NOW);
-        assert_eq!(arrivals.round_of(|| ROWS, 1, NOW).await, None);
-        let put = async { arrival.stored(1, Some(7)) };
-        assert_eq!(tokio::join!(arrivals.round_of(|| ROWS, 1, NOW), put).0, Some(7));
-        assert_eq!(arrivals.round_of(|| ROWS, 2, NOW).await, None);
-        assert_eq!(arrivals.round_of(|| ROWS, 1, 2 * LIFETIME).await, None);
+        assert_eq!(arrivals.record_of(|| ROWS, 1, NOW).await, None);
+        let put = async { arrival.stored(1, Some(record)) };
+        assert_eq!(tokio::join!(arrivals.record_of(|| ROWS, 1, NOW), put).0, Some(record));
+        assert_eq!(arrivals.record_of(|| ROWS, 2, NOW).await, None);
+        assert_eq!(arrivals.record_of(|| ROWS, 1, 2 * LIFETIME).await, None);
     }
 }

@@ -19,6 +19,7 @@ use hayloft_common::layout::{
     Partition, PartitionState, Phase, PrepareReply, Role, StagedChanges, ZoneRedundancy, compute,
 };
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
 const HOLDINGS_KEY: &[u8] = b"partitions";
@@ -61,6 +62,8 @@ pub struct LayoutStore {
     kept: Mutex<Kept>,
     /// The durable holdings, for lookups.
     holdings: ArcSwap<Holdings>,
+    /// The epoch of the newest layout that this process has begun to store.
+    storing_epoch: AtomicU64,
 }
 
 impl LayoutStore {
@@ -80,6 +83,7 @@ impl LayoutStore {
             engine,
             me,
             holdings: ArcSwap::from_pointee(holdings.clone()),
+            storing_epoch: AtomicU64::new(0),
             kept: Mutex::new(Kept { register, holdings, staged }),
         })
     }
@@ -188,6 +192,11 @@ impl LayoutStore {
         Ok(answer)
     }
 
+    /// Whether a layout after `epoch` may be durable already. It takes effect only once it is.
+    pub(crate) fn has_passed(&self, epoch: u64) -> bool {
+        self.storing_epoch.load(Ordering::SeqCst) > epoch
+    }
+
     /// Adopts a layout that was agreed on, with what this node holds under it.
     async fn learn(&self, layout: &ActiveLayout) -> Result<Result<(), LearnError>, MetaError> {
         let mut kept = self.kept.lock().await;
@@ -202,6 +211,7 @@ impl LayoutStore {
         let mut batch = Batch::new();
         batch.put(Space::Node, REGISTER_KEY, codec::encode(&register));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
+        self.storing_epoch.fetch_max(layout.epoch, Ordering::SeqCst);
         self.write(batch).await?;
         let lost = holdings.all_in(PartitionState::Lost).len();
         if lost > kept.holdings.all_in(PartitionState::Lost).len() {

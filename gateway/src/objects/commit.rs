@@ -37,7 +37,7 @@ use crate::rows::Rows;
 use crate::rows::compare_and_set::{PlainWrite, Refused, Repeats};
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::rows::moment::Moment;
-use crate::store::{Put, row_bytes};
+use crate::store::{Put, RowsOfBlock, StoreError, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
@@ -343,11 +343,19 @@ impl Objects {
         write: WriteRows,
         Sealed { entry, envelope }: Sealed,
     ) -> Result<Option<Refused>, DomainError> {
-        prepared.referred = Some(Referred { blocks: vec![entry], since: Moment::now(&self.rows.env) });
+        let env = self.rows.env.clone();
+        let referred = Referred { blocks: vec![entry], since: Moment::now(&env) };
+        prepared.referred = Some(Referred { blocks: vec![entry], ..referred });
+        let is_fresh = Arc::new(move || referred.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
-        let rows = (place_of(&outbox.shard().partition_key()), stamp, write);
+        let place = place_of(&outbox.shard().partition_key());
+        let rows = RowsOfBlock { place, stamp, write, is_fresh: is_fresh.clone() };
         let outcome =
             self.rows.store.put_with_block(rows, PutBlock::new(entry.hash, reference), envelope).await;
+        if matches!(outcome, Err(StoreError::Unavailable(_))) && !is_fresh() {
+            // The write is repeated under a new id, like any whose outcome is unknown.
+            return Err(DomainError::Overtaken);
+        }
         Rows::end_plain(outbox, stamp, outcome).await
     }
 

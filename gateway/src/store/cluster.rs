@@ -6,7 +6,8 @@ use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
 use super::local::{self, Beside};
 use super::{
-    Conditional, ConditionalError, EarlyRow, Put, Replies, Store, StoreError, StoredRow, Tried, Wrote,
+    Conditional, ConditionalError, EarlyRow, Put, Replies, RowsOfBlock, Store, StoreError, StoredRow, Tried,
+    Wrote,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -352,7 +353,7 @@ impl Store for ClusterStore {
 
     async fn put_with_block(
         &self,
-        rows: (Hash, Stamp, WriteRows),
+        rows: RowsOfBlock,
         put: PutBlock,
         envelope: Bytes,
     ) -> Result<Put, StoreError> {

@@ -27,7 +27,7 @@ use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cas::StepOutcome;
-pub use hayloft_proto::cas::{Put, Tried};
+pub use hayloft_proto::cas::{Put, RowsOfBlock, Tried};
 use hayloft_proto::distance::Direction;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
@@ -213,12 +213,15 @@ pub trait Store: Send + Sync + 'static {
     /// outdated, the block is stored, and a retry needs a new version id.
     async fn put_with_block(
         &self,
-        (place, stamp, write): (Hash, Stamp, WriteRows),
+        rows: RowsOfBlock,
         put: PutBlock,
         envelope: Bytes,
     ) -> Result<Put, StoreError> {
         self.put_block(put.block, put.reference, envelope).await?;
-        self.put_rows(place, stamp, write.rows, write.events).await
+        if !(rows.is_fresh)() {
+            return Err(StoreError::Unavailable("the block was not stored in time".into()));
+        }
+        self.put_rows(rows.place, rows.stamp, rows.write.rows, rows.write.events).await
     }
 
     /// Whether one node keeps everything: then [`Store::put_whole`] is worth trying.

@@ -2,7 +2,7 @@
 //! can be retried without being applied twice.
 
 use super::Tried;
-use super::with_block::{self, AfterBlock};
+use super::with_block::{self, AfterBlock, RowsOfBlock};
 use crate::calls::start_all;
 use crate::cluster::Cluster;
 use crate::fanout::{self, FanoutError, MAX_EPOCH_RETRIES, Moves};
@@ -78,11 +78,12 @@ pub async fn put(
 /// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
 pub async fn put_with_block(
     relay: &Relay,
-    (place, stamp, write): (Hash, Stamp, WriteRows),
+    rows: RowsOfBlock,
     put: PutBlock,
     envelope: Bytes,
 ) -> Result<Put, FanoutError> {
-    let (store_block, after) = with_block::begin(relay, &write, put, envelope)?;
+    let (store_block, after) = with_block::begin(relay, &rows, put, envelope)?;
+    let RowsOfBlock { place, stamp, write, .. } = rows;
     let ((), put) =
         tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(after)))?;
     Ok(put)

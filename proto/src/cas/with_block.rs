@@ -21,6 +21,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of_block;
+use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -32,6 +33,15 @@ use tokio::sync::watch;
 const DISTANT: Duration = Duration::from_millis(5);
 /// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
+
+/// The plain write of an object's rows, which name a block that is not stored yet.
+pub struct RowsOfBlock {
+    pub place: Hash,
+    pub stamp: Stamp,
+    pub write: WriteRows,
+    /// Whether the block's reference is recent enough to be committed. It is asked before each send.
+    pub is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
+}
 
 /// The nearby nodes that have stored the block: all of a write quorum but one.
 #[derive(Clone)]
@@ -54,25 +64,26 @@ struct Progress {
 pub(super) struct AfterBlock {
     cluster: Arc<Cluster>,
     block: Hash,
+    is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
     progress: watch::Receiver<Progress>,
     /// The nodes that may have stored the rows through an early call that had no clear answer.
     unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-/// Returns the future that puts the block, and the sender of `write`, which follows its progress.
+/// Returns the future that puts the block, and the sender of `rows`, which follows its progress.
 pub(super) fn begin<'a>(
     relay: &'a Relay,
-    write: &WriteRows,
+    rows: &RowsOfBlock,
     put: PutBlock,
     envelope: Bytes,
 ) -> Result<(impl Future<Output = Result<(), FanoutError>> + use<'a>, AfterBlock), FanoutError> {
     let (cluster, block) = (relay.cluster(), put.block);
-    let sealed = cluster.sealed(write).map_err(|error| FanoutError::NoQuorum {
+    let sealed = cluster.sealed(&rows.write).map_err(|error| FanoutError::NoQuorum {
         wanted: 1,
         answered: 0,
         errors: vec![(cluster.pool().local_id(), error)],
     })?;
-    let sealed = sealed.unwrap_or_else(|| write.clone());
+    let sealed = sealed.unwrap_or_else(|| rows.write.clone());
     let digest = sealed.digest();
     let (sender, progress) = watch::channel(Progress::default());
     let store_block = async move {
@@ -88,7 +99,11 @@ pub(super) fn begin<'a>(
         };
         stored.map(|()| sender.send_modify(|progress| progress.is_on_quorum = true))
     };
-    Ok((store_block, AfterBlock { cluster: cluster.clone(), block, progress, unanswered: Arc::default() }))
+    let is_fresh = rows.is_fresh.clone();
+    Ok((
+        store_block,
+        AfterBlock { cluster: cluster.clone(), block, is_fresh, progress, unanswered: Arc::default() },
+    ))
 }
 
 /// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.
@@ -185,8 +200,8 @@ impl AfterBlock {
         if let Some(reply) = early {
             return Ok(reply);
         }
-        if !self.on_quorum().await {
-            return Err(RpcError::Unreachable { sent: false, reason: "the block was not stored".into() });
+        if !self.on_quorum().await || !(self.is_fresh)() {
+            return Err(RpcError::remote(RemoteCode::NotFound, "the block was not stored in time"));
         }
         start(&self.cluster, epoch, node, &write, None).await.1
     }
@@ -203,7 +218,8 @@ impl AfterBlock {
             let progress = progress.wait_for(|now| now.is_on_quorum || now.near.is_some()).await.ok()?;
             progress.near.clone().filter(|_| !progress.is_on_quorum)?
         };
-        if near.epoch != epoch || self.cluster.preference(node).round_trip <= near.radius {
+        let is_distant = self.cluster.preference(node).round_trip > near.radius;
+        if near.epoch != epoch || !is_distant || !(self.is_fresh)() {
             return None;
         }
         let is_first = self.unanswered.lock().insert(node);

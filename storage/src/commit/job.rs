@@ -162,6 +162,10 @@ impl Job {
         Self { has_redo: true, ..self }
     }
 
+    pub(crate) fn skips_sync(&self) -> bool {
+        self.has_redo
+    }
+
     /// Entries of the node's own keyspaces: layout, block index, finished queue entries.
     pub fn entries(entries: Batch) -> Self {
         Self::new(WriteMode::Merge, Vec::new(), entries)

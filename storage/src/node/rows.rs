@@ -76,9 +76,16 @@ impl Rows {
     pub(crate) async fn submit_at(&self, epoch: u64, job: Job) -> Result<Outcome, RpcError> {
         let job =
             if self.control.planted.has(PlantedBug::SkipEpochCheck) { job } else { job.at_epoch(epoch) };
+        let skips_sync = job.skips_sync();
         match self.plane()?.commit.submit(job).await {
             Err(CommitError::StaleEpoch) => {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })
+            }
+            // The job may have been committed after a newer layout, and a replay would then refuse its redo record.
+            Ok(done) if skips_sync && self.control.layout_store.has_passed(epoch) => {
+                let engine = self.engine.clone();
+                self.env.run_blocking(move || engine.sync()).await.map_err(|_| CommitError::Stopped)??;
+                Ok(done)
             }
             done => Ok(done?),
         }

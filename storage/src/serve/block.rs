@@ -7,7 +7,7 @@
 //! bytes without an entry, which a scan of the disks finds.
 
 use super::{Answer, Request, Service, reply};
-use crate::arrivals::Arrival;
+use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::{FeedOfWrite, Job};
 use crate::meta::{Batch, Space};
@@ -124,7 +124,7 @@ impl Service {
             object.unwrap_or((WriteRows::new(WriteMode::Merge, Vec::with_capacity(1)), None));
         let rows = write.rows.len();
         write.rows.push(reference);
-        let (mut put, mut replaced, mut round, mut spooled) = (None, None, None, None);
+        let (mut put, mut replaced, mut record, mut spooled) = (None, None, None, None);
         let job = match before {
             // Deduplicated: the bytes are here already, only the reference is new.
             Some(location)
@@ -146,8 +146,8 @@ impl Service {
                 let location = written?;
                 stray.lies_at(location);
                 replaced = before.filter(|_| replaces_fragment);
-                round =
-                    (writes_redo && redo.staged.is_some() && guard.covers(&location)).then(|| guard.round());
+                let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
+                record = is_staged.then(|| Record { round: guard.round(), block, location });
                 let job = Job::block(redo.write, self.entries_of_copy(block, &location));
                 if writes_redo { guard.job(&location, job) } else { job }
             }
@@ -159,7 +159,7 @@ impl Service {
         if done.is_written() {
             guard.committed();
             if let Some(arrival) = arrival {
-                arrival.stored(epoch, round);
+                arrival.stored(epoch, record);
             }
             if let Some(stray) = put {
                 stray.committed();

@@ -36,6 +36,7 @@ use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::{
     AwaitBlock, FindBlock, GetBlock, GetSlice, PassBlock, PutBlock, ReferBlocks,
 };
+use hayloft_proto::message::sync::HaveBlocks;
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Connection, Handler, Incoming};
 use hayloft_proto::trace;
@@ -45,7 +46,8 @@ use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 
 /// The data requests that a node answers while it applies staged rows after a crash. None of them reads or writes an object's row.
-const WHILE_RECOVERING: [u16; 7] = [
+const WHILE_RECOVERING: [u16; 8] = [
+    HaveBlocks::METHOD,
     PutBlock::METHOD,
     PassBlock::METHOD,
     AwaitBlock::METHOD,

@@ -3,6 +3,7 @@
 use super::{Answer, Request, Service, reply};
 use crate::arrivals::Arrival;
 use crate::write_ahead::RedoGuard;
+use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -13,6 +14,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
 use hayloft_proto::message::table::{WriteMode, WriteRows};
+use tokio::sync::RwLockReadGuard;
 
 fn is_put_of_object(write: &WriteRows) -> bool {
     write.mode == WriteMode::Put && write.rows.first().is_some_and(|row| row.table == TableId::Object)
@@ -34,7 +36,7 @@ impl Service {
     }
 
     /// Recovery serves no rows until it has reached a write quorum of the block's nodes. That costs no availability only if a read of the
-    /// rows needs as many of the same nodes.
+    /// rows needs as many of the same nodes. While one of them is down, a full disk on another would block recovery.
     fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
@@ -48,18 +50,27 @@ impl Service {
         let Some(nodes) = row.and_then(|row| nodes_of(place_of(&row.partition_key()))) else { return false };
         is_put_of_object(write)
             && cluster.read_quorum(nodes.len()) >= cluster.write_quorum(nodes.len())
+            && nodes.iter().all(|node| *node == self.node.id || cluster.pool().peer_stats(*node).connected)
             && nodes_of(place_of_block(block)) == Some(nodes)
+            && cluster.require(Capability::StagedRows).is_ok()
             && self.check_write(peer, &write.rows, &write.events).is_ok()
     }
 
-    /// If a redo record holds `write`, returns a guard that keeps the checkpoint before that record. The write then needs no sync.
-    pub(super) async fn staged(&self, epoch: u64, write: &WriteRows) -> Option<RedoGuard<'_>> {
+    /// If a redo record holds `write`, returns guards that keep both the checkpoint and the record's block in place. The write then needs
+    /// no sync: moving either of them afterwards syncs the metadata.
+    pub(super) async fn staged(
+        &self,
+        epoch: u64,
+        write: &WriteRows,
+    ) -> Option<(RedoGuard<'_>, RwLockReadGuard<'_, ()>)> {
         if !is_put_of_object(write) {
             return None;
         }
         let blocks = &self.node.blocks;
-        let round = blocks.arrivals.round_of(|| write.digest(), epoch, self.node.env.now()).await?;
-        Some(blocks.checkpoints.begin()).filter(|guard| guard.round() == round)
+        let record = blocks.arrivals.record_of(|| write.digest(), epoch, self.node.env.now()).await?;
+        let guard = Some(blocks.checkpoints.begin()).filter(|guard| guard.round() == record.round)?;
+        let lock = blocks.locks.of(&record.block).try_read().ok()?;
+        (blocks.locate(record.block).await.ok()? == Some(record.location)).then_some((guard, lock))
     }
 
     pub(super) async fn await_block(&self, Request { epoch, message, .. }: Request<AwaitBlock>) -> Answer {

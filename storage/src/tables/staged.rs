@@ -27,7 +27,7 @@ pub fn partition_of(key: &[u8]) -> Option<u16> {
 }
 
 impl Tables {
-    /// The key of the entry for `write`. `None` if the crash cannot have lost these rows: the stored row is at least as new, or they
+    /// The key of the entry for `write`, which sorts by stamp within a partition. `None` if the crash cannot have lost these rows: the stored row is at least as new, or they
     /// are of a key generation whose rows were durable already.
     pub fn staged_key(&self, view: &dyn View, write: &WriteRows) -> Result<Option<Vec<u8>>, TablesError> {
         let Some(first) = write.rows.first() else { return Ok(None) };
@@ -46,6 +46,6 @@ impl Tables {
             return Ok(None);
         }
         let partition = self.partition(&ask.partition_key).to_be_bytes();
-        Ok(Some([PREFIX, &partition, &write.digest().0].concat()))
+        Ok(Some([PREFIX, &partition, &row.stamp.micros.to_be_bytes(), &write.digest().0].concat()))
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// The backoff after consecutive errors.
 const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// When a worker's next step should run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,10 @@ async fn run(background: Arc<Background>, worker: impl Worker, slot: Arc<Slot>) 
     loop {
         while slot.is_paused() {
             slot.woken().await;
+        }
+        // A promise or floor taken over from another node would refuse staged rows that this node has acknowledged.
+        while background.node.control.is_recovering() {
+            tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
         }
         let began = env.now();
         slot.report.change(|status| status.busy = true);

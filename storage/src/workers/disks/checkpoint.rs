@@ -9,6 +9,7 @@ use crate::node::{Node, index_entry};
 use crate::write_ahead::{self, CheckpointUpdate, Recovery, RedoRecord};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
+use hayloft_common::schema::place_of_block;
 use hayloft_proto::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +85,7 @@ pub(crate) async fn replay_all(node: &Arc<Node>, records: Vec<StoredRedo>) -> Re
 }
 
 async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRedo) -> Result<(), RpcError> {
-    let RedoRecord { epoch, write, staged } = match codec::decode(&redo) {
+    let RedoRecord { mut epoch, write, staged } = match codec::decode(&redo) {
         Ok(redo) => redo,
         Err(error) => {
             tracing::error!(%block, %error, "skipping a write-ahead record that cannot be decoded");
@@ -99,6 +100,11 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
         let key = node.rows.blocking(move |rows| Ok(tables.staged_key(&*rows.engine.snapshot(), &staged)?));
         if let Some(key) = key.await? {
             entries.put(Space::Node, key, redo);
+            // A layout that was forced on the stopped node must not cost it acknowledged rows.
+            let layout = node.control.cluster.layout();
+            if layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
+                epoch = layout.epoch;
+            }
         }
     }
     let job = Job::block(write, entries).without_sync().at_epoch(epoch);

@@ -12,16 +12,20 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
-use hayloft_common::layout::{Partition, PartitionState};
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Partition, PartitionState, Share};
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, fragment};
+use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, FanoutError, Verdict};
 use hayloft_proto::fetch;
 use hayloft_proto::message::block::PutBlock;
-use hayloft_proto::message::table::RowBytes;
+use hayloft_proto::message::sync::HaveBlocks;
+use hayloft_proto::message::table::{RowBytes, WriteRows};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -31,6 +35,26 @@ const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// Failed attempts between two warnings.
 const WARN_EVERY: u32 = 30;
+/// Failed attempts after which a copy that this node cannot read counts as lost. Its disk may only be returning.
+const READ_ATTEMPTS: u32 = 30;
+
+/// What an attempt may assume.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Assume {
+    Nothing,
+    UnreadableCopiesAreLost,
+    OtherNodesAreLost,
+}
+
+fn assumption(node: &Node, failures: u32) -> Assume {
+    if node.control.planted.has(PlantedBug::ReplayAlone) {
+        Assume::OtherNodesAreLost
+    } else if failures < READ_ATTEMPTS {
+        Assume::Nothing
+    } else {
+        Assume::UnreadableCopiesAreLost
+    }
+}
 
 /// If there are staged rows, stops serving rows until a background task has applied them.
 pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
@@ -43,7 +67,7 @@ pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
     let node = node.clone();
     node.env.clone().spawn("staged rows", async move {
         let mut failures = 0;
-        while let Err(error) = apply_all(&node, node.control.planted.has(PlantedBug::ReplayAlone)).await {
+        while let Err(error) = apply_all(&node, assumption(&node, failures)).await {
             failures += 1;
             if failures % WARN_EVERY == 3 {
                 tracing::warn!(
@@ -61,7 +85,7 @@ pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
 
 /// Applies the staged rows without copying their blocks, because an operator has said that the other nodes are lost.
 pub(crate) async fn trust(node: &Arc<Node>) -> Result<(), RpcError> {
-    apply_all(node, true).await
+    apply_all(node, Assume::OtherNodesAreLost).await
 }
 
 async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
@@ -77,57 +101,80 @@ async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
         .await
 }
 
-async fn apply_all(node: &Node, is_alone: bool) -> Result<(), RpcError> {
-    let finish = |(key, value): (Bytes, Bytes)| async move {
-        apply(node, &key, &value, is_alone).await?;
-        let mut done = Batch::new();
-        done.delete(Space::Node, key);
-        node.rows.plane()?.commit.submit(Job::entries(done)).await?;
-        Ok::<(), RpcError>(())
+/// Blocks are copied concurrently. Rows are applied in the order of their stamps, so that none loses its event to a later one.
+async fn apply_all(node: &Node, assume: Assume) -> Result<(), RpcError> {
+    let prepare = |(key, value): (Bytes, Bytes)| async move {
+        let rows = rows_to_apply(node, &key, &value, assume).await?;
+        Ok::<_, RpcError>((key, rows))
     };
-    let mut results = stream::iter(entries(node).await?).map(finish).buffer_unordered(PARALLEL);
-    while let Some(result) = results.next().await {
-        result?;
+    let mut prepared = stream::iter(entries(node).await?).map(prepare).buffered(PARALLEL);
+    let mut ready = Vec::new();
+    let mut result = Ok(());
+    while let Some(next) = prepared.next().await {
+        match next {
+            Ok(entry) => ready.push(entry),
+            Err(error) => {
+                result = Err(error);
+                break;
+            }
+        }
     }
-    Ok(())
+    drop(prepared);
+    let mut done = Batch::new();
+    for (key, rows) in ready {
+        if let Some(rows) = rows {
+            apply(node, &key, rows).await?;
+        }
+        done.delete(Space::Node, key);
+    }
+    // This sync also makes the rows durable.
+    node.rows.plane()?.commit.submit(Job::entries(done)).await?;
+    result
 }
 
-/// Applies the rows of an entry, unless they are no longer needed. After an error it must be called again.
-async fn apply(node: &Node, key: &Bytes, value: &Bytes, is_alone: bool) -> Result<(), RpcError> {
-    let Ok(RedoRecord { write, staged: Some(rows), .. }) = codec::decode(value) else {
+/// The rows of an entry, once their block is on a write quorum. `None` if they are not needed.
+async fn rows_to_apply(
+    node: &Node,
+    key: &Bytes,
+    value: &Bytes,
+    assume: Assume,
+) -> Result<Option<WriteRows>, RpcError> {
+    let Ok(RedoRecord { write, staged, .. }) = codec::decode(value) else {
         tracing::error!("skipping staged rows that cannot be decoded");
-        return Ok(());
+        return Ok(None);
     };
-    let Some(reference) = write.rows.into_iter().next() else { return Ok(()) };
-    if epoch_if_needed(node, key).await?.is_none() || !replicate(node, reference, is_alone).await? {
-        return Ok(());
-    }
+    let Some(reference) = write.rows.into_iter().next() else { return Ok(None) };
+    let is_needed = epoch_if_needed(node, key).await?.is_some() && replicate(node, reference, assume).await?;
+    Ok(staged.filter(|_| is_needed))
+}
+
+async fn apply(node: &Node, key: &Bytes, rows: WriteRows) -> Result<(), RpcError> {
     let Some(epoch) = epoch_if_needed(node, key).await? else { return Ok(()) };
-    match node.rows.submit_at(epoch, Job::rows(rows)).await {
+    match node.rows.submit_at(epoch, Job::rows(rows).without_sync()).await {
         // The write was refused before the crash too, or the stored row is corrupt and will be replaced by another node's.
         Ok(_) | Err(RpcError::Remote { code: RemoteCode::BadRequest | RemoteCode::Corrupt, .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// The current epoch, unless the entry's partition is being dropped or was dropped. The entry goes with the partition.
+/// The current epoch, unless the entry's partition has moved away. The entry is dropped with the partition's rows.
 async fn epoch_if_needed(node: &Node, key: &Bytes) -> Result<Option<u64>, RpcError> {
     let (layout, key) = (node.control.cluster.layout(), key.clone());
     let is_member = staged::partition_of(&key).map(Partition).is_some_and(|partition| {
         layout.holds(node.id, partition)
-            && node.control.layout_store.state(partition) == PartitionState::Member
+            && node.control.layout_store.state(partition) != PartitionState::Leftover
     });
     let exists = node.rows.blocking(move |rows| Ok(rows.engine.get(Space::Node, &key)?.is_some())).await?;
     Ok((is_member && exists).then_some(layout.epoch))
 }
 
-/// Puts a block and its reference on a write quorum. False if no node has the block, or if the version has been replaced and released.
-async fn replicate(node: &Node, reference: RowBytes, is_alone: bool) -> Result<bool, RpcError> {
+/// Puts a block and its reference on a write quorum. False if the upload was never acknowledged, or has been replaced and released.
+async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<bool, RpcError> {
     let Ok(BlockRefRow { block, .. }) = codec::decode(&reference.bytes) else { return Ok(false) };
     let cluster = &node.control.cluster;
-    let envelope = match own_copy(node, block).await? {
+    let envelope = match own_copy(node, block, assume).await? {
         Some(envelope) if fragment::index_of(&envelope).is_none() => envelope,
-        _ if is_alone => return Ok(false),
+        _ if assume == Assume::OtherNodesAreLost => return Ok(false),
         fragment => {
             let check = |envelope: Bytes| block::open(&envelope, &block, MAX_BLOCK_SIZE).map(|_| envelope);
             match fetch::block(cluster, block, crate::limits::MAX_STORED_BLOCK, fragment, check).await {
@@ -139,20 +186,48 @@ async fn replicate(node: &Node, reference: RowBytes, is_alone: bool) -> Result<b
             }
         }
     };
-    if is_alone {
+    if assume == Assume::OtherNodesAreLost {
         return Ok(true);
     }
     let put = PutBlock::new(block, reference);
-    match fanout::write(cluster, place_of_block(&block), put, envelope, |()| Verdict::Accept).await {
-        Ok(_) => Ok(true),
-        Err(FanoutError::NoQuorum { errors, .. }) if errors.iter().any(|(_, e)| e.is_conflict()) => Ok(false),
-        Err(error) => Err(not_ready(&error)),
+    let Err(error) =
+        fanout::write(cluster, place_of_block(&block), put, envelope, |()| Verdict::Accept).await
+    else {
+        return Ok(true);
+    };
+    let errors = if let FanoutError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
+    let is_full = |error: &RpcError| matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. });
+    let is_released = errors.iter().any(|(_, error)| error.is_conflict());
+    if is_released || (errors.iter().any(|(_, error)| is_full(error)) && is_only_here(node, block).await) {
+        return Ok(false);
     }
+    Err(not_ready(&error))
 }
 
-async fn own_copy(node: &Node, block: Hash) -> Result<Option<Bytes>, RpcError> {
+/// Whether there are other replicas, and all answer that they lack the block.
+async fn is_only_here(node: &Node, block: Hash) -> bool {
+    let cluster = &node.control.cluster;
+    let layout = cluster.layout();
+    let mut others =
+        layout.write_sets(layout.partition_of(&place_of_block(&block))).unwrap_or_default().concat();
+    others.retain(|other| *other != node.id);
+    let request = HaveBlocks { blocks: vec![block] };
+    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
+    let answers = futures::future::try_join_all(others.iter().map(ask)).await.unwrap_or_default();
+    !answers.is_empty() && answers.iter().all(|(reply, _)| reply.shares() == [Share::Nothing])
+}
+
+async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Bytes>, RpcError> {
     let Some(location) = node.blocks.locate(block).await? else { return Ok(None) };
-    Ok(node.blocks.store.get(&block, &location).await.ok())
+    match node.blocks.store.get(&block, &location).await {
+        Err(error)
+            if assume == Assume::Nothing
+                && !(error.is_lost_copy() && node.blocks.store.is_readable(&location)) =>
+        {
+            Err(error.into())
+        }
+        read => Ok(read.ok()),
+    }
 }
 
 fn not_ready(error: &FanoutError) -> RpcError {
