@@ -72,13 +72,14 @@ pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
             if failures % WARN_EVERY == 3 {
                 tracing::warn!(
                     %error,
-                    "this node serves no metadata until it has copied the blocks of its last uploads to a quorum; start the other \
-                     nodes, or run `hayloft meta trust` if they are lost"
+                    "this node serves no metadata until it has copied the blocks of its last uploads to a write quorum; start the \
+                     other nodes or free space on them, or end the wait with `hayloft meta trust`"
                 );
             }
             tokio::time::sleep(RETRY.wait(failures)).await;
         }
         node.control.recoveries.fetch_sub(1, Ordering::SeqCst);
+        tracing::info!("the uploads are complete; this node serves metadata again");
     });
     Ok(())
 }
