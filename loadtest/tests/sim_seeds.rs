@@ -18,7 +18,8 @@ const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
 /// Planted bugs that `src/sim/staged.rs`, `src/sim/sparse.rs` and `src/sim/feed/tests.rs` find instead of a seed.
-const STAGED: [Bug; 6] = [
+const STAGED: [Bug; 7] = [
+    Bug::ReplayAlone,
     Bug::PromiseNotDurable,
     Bug::NoWriteBack,
     Bug::ChangesUnseen,

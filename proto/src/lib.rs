@@ -60,5 +60,5 @@ pub mod server;
 pub mod stats;
 pub mod trace;
 pub mod trust;
-mod watched;
+pub mod watched;
 mod widen;

@@ -7,34 +7,34 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// See the module's head.
-pub(crate) struct Watched<T> {
+pub struct Watched<T> {
     value: Mutex<T>,
     changed: Notify,
 }
 
 impl<T: Clone> Watched<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub fn new(value: T) -> Self {
         Self { value: Mutex::new(value), changed: Notify::new() }
     }
 
     /// The value as it is now.
-    pub(crate) fn get(&self) -> T {
+    pub fn get(&self) -> T {
         self.value.lock().clone()
     }
 
     /// Looks at the value without copying it.
-    pub(crate) fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
+    pub fn read<R>(&self, look: impl FnOnce(&T) -> R) -> R {
         look(&self.value.lock())
     }
 
     /// Puts `value` in place.
-    pub(crate) fn set(&self, value: T) {
+    pub fn set(&self, value: T) {
         *self.value.lock() = value;
         self.changed.notify_waiters();
     }
 
     /// Lets `change` change the value, and wakes those who wait if it says that it did. Returns what it said.
-    pub(crate) fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
+    pub fn modify(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
         let changed = change(&mut self.value.lock());
         if changed {
             self.changed.notify_waiters();
@@ -43,7 +43,7 @@ impl<T: Clone> Watched<T> {
     }
 
     /// Waits until `wanted` likes the value. A value that stands only for a moment may be missed.
-    pub(crate) async fn wait_for(&self, wanted: impl Fn(&T) -> bool) -> T {
+    pub async fn wait_for(&self, wanted: impl Fn(&T) -> bool) -> T {
         loop {
             // Made before the look: a change after it is not missed.
             let changed = self.changed.notified();

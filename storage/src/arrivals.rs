@@ -5,10 +5,11 @@
 
 use crate::blocks::Location;
 use hayloft_common::hash::Hash;
+use hayloft_proto::watched::Watched;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// How long an entry is kept, and how many are.
 const LIFETIME: Duration = Duration::from_secs(10);
@@ -42,7 +43,7 @@ enum State {
 
 #[derive(Default)]
 struct Entries {
-    by_digest: BTreeMap<Hash, watch::Sender<State>>,
+    by_digest: BTreeMap<Hash, Arc<Watched<State>>>,
     by_age: VecDeque<(Duration, Hash)>,
 }
 
@@ -62,16 +63,16 @@ impl Entries {
 pub struct Arrivals(Mutex<Entries>);
 
 /// A put in progress. Dropping it reports a failure.
-pub(crate) struct Arrival(watch::Sender<State>);
+pub(crate) struct Arrival(Arc<Watched<State>>);
 
 impl Arrivals {
-    fn entry(&self, digest: Hash, now: Duration) -> watch::Sender<State> {
+    fn entry(&self, digest: Hash, now: Duration) -> Arc<Watched<State>> {
         let mut entries = self.0.lock();
         entries.expire(now);
         let Entries { by_digest, by_age } = &mut *entries;
         let create = || {
             by_age.push_back((now, digest));
-            watch::Sender::new(State::Absent)
+            Arc::new(Watched::new(State::Absent))
         };
         by_digest.entry(digest).or_insert_with(create).clone()
     }
@@ -86,9 +87,9 @@ impl Arrivals {
 
     /// Waits for the block to be stored at `epoch`. False if that takes too long.
     pub(crate) async fn wait_for_block(&self, digest: Hash, epoch: u64, now: Duration) -> bool {
-        let mut state = self.entry(digest, now).subscribe();
+        let state = self.entry(digest, now);
         let stored = state.wait_for(|state| matches!(state, State::Stored { epoch: at, .. } if *at == epoch));
-        tokio::time::timeout(BLOCK_TIMEOUT, stored).await.is_ok_and(|stored| stored.is_ok())
+        tokio::time::timeout(BLOCK_TIMEOUT, stored).await.is_ok()
     }
 
     /// The redo record that holds these rows for `epoch`. Waits for a record that is being written.
@@ -105,9 +106,9 @@ impl Arrivals {
             entries.by_age.front()?;
         }
         let digest = digest();
-        let mut state = self.0.lock().by_digest.get(&digest)?.subscribe();
+        let state = self.0.lock().by_digest.get(&digest)?.clone();
         let written = state.wait_for(|state| *state != State::Staging);
-        let state = *tokio::time::timeout(RECORD_TIMEOUT, written).await.ok()?.ok()?;
+        let state = tokio::time::timeout(RECORD_TIMEOUT, written).await.ok()?;
         match state {
             State::Stored { epoch: at, record } if at == epoch => record,
             _ => None,
@@ -117,7 +118,7 @@ impl Arrivals {
 
 impl Arrival {
     pub(crate) fn stored(self, epoch: u64, record: Option<Record>) {
-        self.0.send_replace(State::Stored { epoch, record });
+        self.0.set(State::Stored { epoch, record });
     }
 }
 
@@ -127,8 +128,8 @@ impl Drop for Arrival {
     }
 }
 
-fn replace(state: &watch::Sender<State>, from: State, to: State) {
-    state.send_if_modified(|state| {
+fn replace(state: &Watched<State>, from: State, to: State) {
+    state.modify(|state| {
         let changes = *state == from;
         if changes {
             *state = to;

@@ -12,6 +12,7 @@ use crate::message::Class;
 use crate::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
 use crate::message::table::{WriteRows, WriteRowsReply};
 use crate::relay::Relay;
+use crate::watched::Watched;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::try_join_all;
@@ -27,12 +28,14 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// Below this round-trip time, sending rows early saves too little to pay for the extra calls.
 const DISTANT: Duration = Duration::from_millis(5);
 /// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
+
+/// Ends calls that continue in the background after the put of their block has failed or was cancelled.
+const BLOCK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The plain write of an object's rows, which name a block that is not stored yet.
 pub struct RowsOfBlock {
@@ -53,7 +56,7 @@ struct NearCopies {
 }
 
 /// What the gateway knows about the block.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Progress {
     near: Option<NearCopies>,
     is_on_quorum: bool,
@@ -65,7 +68,7 @@ pub(super) struct AfterBlock {
     cluster: Arc<Cluster>,
     block: Hash,
     is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
-    progress: watch::Receiver<Progress>,
+    progress: Arc<Watched<Progress>>,
     /// The nodes that may have stored the rows through an early call that had no clear answer.
     unanswered: Arc<Mutex<BTreeSet<NodeId>>>,
 }
@@ -85,11 +88,12 @@ pub(super) fn begin<'a>(
     })?;
     let sealed = sealed.unwrap_or_else(|| rows.write.clone());
     let digest = sealed.digest();
-    let (sender, progress) = watch::channel(Progress::default());
+    let progress = Arc::new(Watched::new(Progress::default()));
+    let sender = progress.clone();
     let store_block = async move {
         let watch_near_copies = async {
             let near = near_copies(cluster, block, digest).await;
-            sender.send_modify(|progress| progress.near = near);
+            sender.set(Progress { near, is_on_quorum: false });
             std::future::pending().await
         };
         let put = relay.put(PutBlock { write: Some(sealed), ..put }, envelope);
@@ -97,7 +101,7 @@ pub(super) fn begin<'a>(
             stored = put => stored,
             never = watch_near_copies => never,
         };
-        stored.map(|()| sender.send_modify(|progress| progress.is_on_quorum = true))
+        stored.map(|()| sender.set(Progress { near: None, is_on_quorum: true }))
     };
     let is_fresh = rows.is_fresh.clone();
     Ok((
@@ -190,7 +194,7 @@ impl AfterBlock {
     ) -> Result<(WriteRowsReply, Body), RpcError> {
         // A node that cannot reach the block's nodes must not hold up the write.
         let overdue = async {
-            self.on_quorum().await;
+            let _ = tokio::time::timeout(BLOCK_TIMEOUT, self.on_quorum()).await;
             tokio::time::sleep(self.cluster.hedge_delay(node, Class::Small)).await;
         };
         let early = tokio::select! { biased;
@@ -200,7 +204,8 @@ impl AfterBlock {
         if let Some(reply) = early {
             return Ok(reply);
         }
-        if !self.on_quorum().await || !(self.is_fresh)() {
+        let is_stored = tokio::time::timeout(BLOCK_TIMEOUT, self.on_quorum()).await.is_ok();
+        if !is_stored || !(self.is_fresh)() {
             return Err(RpcError::remote(RemoteCode::NotFound, "the block was not stored in time"));
         }
         start(&self.cluster, epoch, node, &write, None).await.1
@@ -213,11 +218,7 @@ impl AfterBlock {
         node: NodeId,
         write: &WriteRows,
     ) -> Option<(WriteRowsReply, Body)> {
-        let mut progress = self.progress.clone();
-        let near = {
-            let progress = progress.wait_for(|now| now.is_on_quorum || now.near.is_some()).await.ok()?;
-            progress.near.clone().filter(|_| !progress.is_on_quorum)?
-        };
+        let near = self.progress.wait_for(|now| now.is_on_quorum || now.near.is_some()).await.near?;
         let is_distant = self.cluster.preference(node).round_trip > near.radius;
         if near.epoch != epoch || !is_distant || !(self.is_fresh)() {
             return None;
@@ -232,9 +233,10 @@ impl AfterBlock {
         answer.ok()
     }
 
-    /// Waits until the block is durable on a write quorum. False if its put has failed.
-    async fn on_quorum(&self) -> bool {
-        self.cluster.has_bug(PlantedBug::RowBeforeBlock)
-            || self.progress.clone().wait_for(|now| now.is_on_quorum).await.is_ok()
+    /// Waits until the block is durable on a write quorum.
+    async fn on_quorum(&self) {
+        if !self.cluster.has_bug(PlantedBug::RowBeforeBlock) {
+            self.progress.wait_for(|now| now.is_on_quorum).await;
+        }
     }
 }
