@@ -230,6 +230,30 @@ async fn versions_arrive_in_order_and_tags_without_the_content() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_that_has_given_up_the_lease_begins_no_upload_of_an_old_version() {
+    let world = World::new(4, true).await;
+    let delivery = world.replicate(false).await;
+    world.other.state.lock().is_down = true;
+    for content in [b"1", b"2", b"3", b"4"] {
+        world.write("k", content).await;
+    }
+    sleep(SETTLE).await;
+    {
+        let state = &mut *world.other.state.lock();
+        (state.is_down, state.upload_time_per_byte) = (false, Duration::from_secs(5));
+    }
+    let written = || world.other.state.lock().written.iter().map(|(_, body)| body[0]).collect::<Vec<_>>();
+    while written().is_empty() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    delivery.stop().await;
+    sleep(SETTLE).await;
+    // The upload that had begun ends, and is followed by the current object.
+    assert_eq!(written(), b"124");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_multipart_object_keeps_its_etag_or_gets_a_mark() {
     for has_standard_etags in [true, false] {
         let world = World::new(5, false).await;

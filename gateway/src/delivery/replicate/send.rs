@@ -1,9 +1,10 @@
 //! Replicates one key: first the versions that events have named, then whatever the key holds now.
 //!
 //! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
-//! last; only its sender can notice that.
+//! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
 
 use super::queue::Job;
+use super::worker::WorkerHandle;
 use crate::domain::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
 use crate::migration::copier::{Copier, Update, is_unchanged};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
@@ -61,21 +62,24 @@ pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<
 }
 
 impl Replica {
-    /// Runs a job, and removes from it the versions that are done. `has_successor` tells whether another job waits for the key.
+    /// Runs a job, and removes from it the versions that are done.
     pub(super) async fn run(
         &self,
         key: &str,
         job: &mut Job,
         progress: &mut Progress,
-        has_successor: impl Fn() -> bool + Send + Sync,
+        worker: &WorkerHandle,
     ) -> Result<(), DomainError> {
         if is_ambiguous(&*self.copier.other, key).await? {
             let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
             return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
         }
         let mut is_new = std::mem::take(&mut job.is_new);
-        let last = self.send_versions(key, job, progress).await?;
+        let last = self.send_versions(key, job, progress, worker).await?;
         let mut current = self.read(key, last.is_some()).await?;
+        if last.is_none() && worker.has_ended() {
+            return Ok(());
+        }
         if let Some(head) = &current {
             // The current object is tried once more below, and reported under its key.
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
@@ -86,7 +90,7 @@ impl Replica {
         }
         for _ in 0..MAX_ROUNDS {
             if has_changed {
-                if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(&has_successor).await {
+                if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(worker, key).await {
                     return Ok(());
                 }
                 current = self.read(key, true).await?;
@@ -111,16 +115,22 @@ impl Replica {
         key: &str,
         job: &mut Job,
         progress: &mut Progress,
+        worker: &WorkerHandle,
     ) -> Result<Option<ObjectHead>, DomainError> {
         let mut last = None;
         while let Some((_, &name)) = job.versions.first_key_value() {
             let send = async {
                 let head =
                     self.copier.objects.head_version(&self.copier.bucket, key, Some(name), None).await?;
-                self.copier.send(key, &head).await.map(|_| head)
+                // Checked after the read, which a network split can hold up for longer than the lease lasts.
+                if worker.has_ended() {
+                    return Ok(None);
+                }
+                self.copier.send(key, &head).await.map(|_| Some(head))
             };
             match send.await {
-                Ok(head) => (last, progress.has_written) = (Some(head), true),
+                Ok(Some(head)) => (last, progress.has_written) = (Some(head), true),
+                Ok(None) => break,
                 Err(DomainError::NoSuchVersion { .. }) => {}
                 Err(error) if is_about_object(&error) => {
                     tracing::warn!(bucket = self.copier.bucket.name, key, version = %name, %error, "cannot replicate a version");
@@ -170,9 +180,9 @@ impl Replica {
 
 /// Waits for the event of a change. Its job then sends the change once, and versions in their order. A write that was never
 /// acknowledged may have no event.
-async fn event_arrives(has_successor: &(impl Fn() -> bool + Sync)) -> bool {
+async fn event_arrives(worker: &WorkerHandle, key: &str) -> bool {
     for _ in 0..EVENT_CHECKS {
-        if has_successor() {
+        if worker.has_successor(key) {
             return true;
         }
         sleep(EVENT_CHECK_INTERVAL).await;

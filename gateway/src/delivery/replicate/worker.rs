@@ -15,7 +15,7 @@ use hayloft_common::schema::setting::number::REPLICATION_STATE;
 use hayloft_common::schema::setting::{Replicated, Replication};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
@@ -54,6 +54,21 @@ pub(super) struct Worker<'a> {
     pub(super) replica: Arc<Replica>,
     pub(super) shared: Arc<Mutex<Shared>>,
     pub(super) job_added: Notify,
+}
+
+/// What a job can ask about the worker that started it.
+pub(super) struct WorkerHandle(Weak<Mutex<Shared>>);
+
+impl WorkerHandle {
+    /// If so, the next worker repeats the job, possibly on another gateway.
+    pub(super) fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+
+    /// Whether another job waits for the key.
+    pub(super) fn has_successor(&self, key: &str) -> bool {
+        self.0.upgrade().is_some_and(|shared| shared.lock().queue.has_successor(key))
+    }
 }
 
 /// What the worker knows to be stored.
@@ -223,13 +238,11 @@ impl<'a> Worker<'a> {
 
     /// The task outlives the worker: an upload that has begun must be followed by its second read.
     fn spawn_job(&self, key: String, mut job: Job) -> oneshot::Receiver<Finished> {
-        let (replica, shared) = (self.replica.clone(), Arc::downgrade(&self.shared));
+        let (replica, worker) = (self.replica.clone(), WorkerHandle(Arc::downgrade(&self.shared)));
         let (sender, receiver) = oneshot::channel();
         self.subscription.env.spawn("replicate object", async move {
-            let has_successor =
-                || shared.upgrade().is_some_and(|shared| shared.lock().queue.has_successor(&key));
             let mut progress = Progress::default();
-            let result = replica.run(&key, &mut job, &mut progress, has_successor).await;
+            let result = replica.run(&key, &mut job, &mut progress, &worker).await;
             // If the worker is gone, its successor repeats the job.
             let _ = sender.send(Finished { rest: job, progress, result });
         });
