@@ -19,6 +19,7 @@ mod domain_references;
 mod domain_shards;
 mod domain_support;
 mod domain_versions;
+mod domain_windows;
 mod k2v_items;
 mod k2v_polls;
 mod layout_changes;

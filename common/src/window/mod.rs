@@ -159,6 +159,11 @@ impl InFlight {
         state.rate = sample.max(state.rate_at(now) * if has_queued { DECAY } else { 1.0 });
         state.delivered_at = now;
     }
+
+    /// The block did not arrive in time. The window's own queue may be the cause, so it returns to its minimum.
+    pub fn timed_out(self) {
+        self.window.state.lock().rate = 0.0;
+    }
 }
 
 impl Drop for InFlight {

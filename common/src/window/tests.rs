@@ -134,6 +134,15 @@ fn the_window_follows_a_link_that_changes() {
 }
 
 #[test]
+fn a_timeout_closes_the_window() {
+    let mut link = Link::new(GIGABIT, ms(100));
+    link.alone(64);
+    Transfer::new(&link.window, MIN_BLOCKS).begin(BLOCK, link.round_trip, link.now).unwrap().timed_out();
+    link.rate = TEN_MEGABIT;
+    assert_eq!(link.alone(64).most_held, MIN_BLOCKS);
+}
+
+#[test]
 fn an_old_estimate_is_forgotten() {
     let mut link = Link::new(GIGABIT, ms(100));
     link.alone(64);

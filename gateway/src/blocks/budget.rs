@@ -102,8 +102,8 @@ impl Budget {
         self.pages.clone().try_acquire_many_owned(self.pages(bytes)).ok().map(Claim)
     }
 
-    /// Whether a transfer may take `bytes` beyond its minimum window. A third of the budget is kept for minimum windows, so that a new
-    /// request does not wait behind large ones.
+    /// Whether a transfer may take `bytes` that it could do without. A third of the budget is kept for what transfers need, so that a
+    /// new request does not wait behind large or stalled ones.
     pub(crate) fn can_spare(&self, bytes: usize) -> bool {
         self.free() >= bytes + self.total / 3 * PAGE
     }

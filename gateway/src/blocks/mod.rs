@@ -5,6 +5,7 @@ pub(crate) mod budget;
 pub(crate) mod checksum;
 pub(crate) mod digest;
 pub(crate) mod encrypt;
+mod put_window;
 pub(crate) mod read;
 pub(crate) mod receive;
 pub(crate) mod references;

@@ -4,7 +4,7 @@
 //! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
 //! prefetch a window of blocks, which follows the link and the client's speed (`common::window`).
 //!
-//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while some is free. A raw
+//! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
 //! chunks, one round trip per GiB.
 //!
@@ -335,10 +335,9 @@ impl Download {
     /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
     fn has_room(&self, bytes: usize) -> bool {
         let held = self.ahead.len();
-        held < MIN_GET_WINDOW
-            || ((held + 1 - MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
-                && self.blocks.memory.downloads.can_spare(bytes)
-                && self.transfer.admits(held, bytes, self.blocks.rows.env.now()))
+        self.blocks.memory.downloads.can_spare(bytes)
+            && (held + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
+            && self.transfer.admits(held, bytes, self.blocks.rows.env.now())
     }
 
     /// Starts fetches until enough are under way.

@@ -19,6 +19,7 @@ use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
 use super::budget::{Budget, Claim, hold};
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
+use super::put_window::PutWindow;
 use super::references::{Referred, Referrer};
 use crate::error::DomainError;
 use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
@@ -35,8 +36,6 @@ use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
 use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
-use hayloft_common::window::Transfer;
-use hayloft_proto::distance::Direction;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,13 +154,13 @@ impl StallGuard {
 
 /// Blocks on their way, and those that are there.
 #[derive(Default)]
-struct Sends {
-    calls: FuturesUnordered<BoxFuture<'static, Result<Option<Hash>, DomainError>>>,
+struct Sends<'a> {
+    calls: FuturesUnordered<BoxFuture<'a, Result<Option<Hash>, DomainError>>>,
     /// Every block sent: since when it is on its way, `None` when it is stored.
     sent: HashMap<Hash, Option<Moment>>,
 }
 
-impl Sends {
+impl Sends<'_> {
     /// Awaits the end of a send. `None`: none is under way.
     async fn next(&mut self) -> Option<Result<(), DomainError>> {
         let sent = self.calls.next().await?;
@@ -179,7 +178,7 @@ impl Sends {
 }
 
 /// Awaits `work` while sends go on; a failed send ends it.
-async fn while_sending<T>(sends: &mut Sends, work: impl Future<Output = T>) -> Result<T, DomainError> {
+async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> Result<T, DomainError> {
     let mut work = pin!(work);
     loop {
         // Biased: sends are few and each ends once, so they can't keep `work` from its turn.
@@ -194,8 +193,8 @@ struct Receiver<'a> {
     blocks: &'a Arc<Blocks>,
     target: &'a Target,
     customer_key: Option<&'a CustomerKey>,
-    sends: Sends,
-    transfer: Transfer,
+    sends: Sends<'a>,
+    window: PutWindow<'a>,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
     /// No reference of a block that is stored was written or renewed before this.
@@ -220,7 +219,7 @@ pub(crate) async fn receive(
         target,
         customer_key: checks.customer_key.as_ref(),
         sends: Sends::default(),
-        transfer: Transfer::new(&blocks.upload_window, MIN_PUT_WINDOW),
+        window: PutWindow::new(blocks),
         digests: None,
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
@@ -402,8 +401,7 @@ impl<'a> Receiver<'a> {
     /// Whether the window has room for a block of `bytes`, whose memory is claimed already. It has while nothing is in flight.
     fn has_room(&self, bytes: usize) -> bool {
         let held = self.sends.calls.len();
-        (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0))
-            && self.transfer.admits(held, bytes, self.blocks.rows.env.now())
+        (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
     }
 
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
@@ -414,15 +412,9 @@ impl<'a> Receiver<'a> {
             }
         }
         self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
-        let reference = self.blocks.reference(self.target.referrer(), hash);
-        let rows = self.blocks.rows.clone();
-        let round_trip = rows.store.round_trip(&hash, Direction::Write);
-        let in_flight = self.transfer.begin(bytes, round_trip, rows.env.now());
+        let (slot, referrer) = (self.window.begin(&hash, bytes), self.target.referrer());
         self.sends.calls.push(Box::pin(async move {
-            rows.store.put_block(hash, reference, envelope).await?;
-            if let Some(in_flight) = in_flight {
-                in_flight.delivered(bytes, rows.env.now());
-            }
+            slot.put(referrer, hash, envelope).await?;
             Ok(Some(hash))
         }));
         Ok(())

@@ -6,6 +6,7 @@
 use super::Blocks;
 use super::budget::hold;
 use super::encrypt::masked;
+use super::put_window::PutWindow;
 use super::read::{Fetch, Piece};
 use super::receive::Sealed;
 use super::references::{Referred, Referrer};
@@ -22,8 +23,6 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
-use hayloft_common::window::Transfer;
-use hayloft_proto::distance::Direction;
 use std::sync::Arc;
 
 /// The version that receives blocks.
@@ -115,11 +114,11 @@ impl Blocks {
         to: Destination<'_>,
         plain: Bytes,
     ) -> Result<Referred, DomainError> {
-        let mut referred = Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) };
-        if !plain.is_empty() {
-            referred.blocks.push(self.store_block(to, self.encrypts(to.customer_key), 0, plain).await?);
+        if plain.is_empty() {
+            return Ok(Referred { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
         }
-        Ok(referred)
+        let sealed = self.seal_block(to, self.encrypts(to.customer_key), 0, plain).await?;
+        self.store_sealed(to.referrer, sealed).await
     }
 
     /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
@@ -134,7 +133,7 @@ impl Blocks {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
-        let mut transfer = Transfer::new(&self.upload_window, MIN_PUT_WINDOW);
+        let mut window = PutWindow::new(self);
         let mut calls = FuturesOrdered::new();
         while blocks.len() < pieces.len() {
             // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
@@ -146,19 +145,16 @@ impl Blocks {
             }
             while let Some(piece) = pieces.get(blocks.len() + calls.len())
                 && (calls.is_empty() || env.now() < renew_at)
-                && self.can_rewrite(&transfer, calls.len(), piece)
+                && self.can_rewrite(&window, calls.len(), piece)
             {
                 let (position, bytes) = (blocks.len() + calls.len(), piece.to - piece.from);
                 // The new block has no hash yet. The old one's nodes stand for its nodes.
-                let round_trip = self.rows.store.round_trip(&piece.entry.hash, Direction::Write);
-                let in_flight = transfer.begin(bytes, round_trip, env.now());
+                let slot = window.begin(&piece.entry.hash, bytes);
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
                     let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
-                    let entry = self.store_block(to, encrypt, position, plain).await?;
-                    if let Some(in_flight) = in_flight {
-                        in_flight.delivered(bytes, env.now());
-                    }
+                    let Sealed { entry, envelope } = self.seal_block(to, encrypt, position, plain).await?;
+                    slot.put(to.referrer, entry.hash, envelope).await?;
                     Ok::<_, DomainError>(entry)
                 });
             }
@@ -168,20 +164,20 @@ impl Blocks {
     }
 
     /// Whether `piece` may start beside `held` others. These may not have claimed their memory yet, so it must be spare too.
-    fn can_rewrite(&self, transfer: &Transfer, held: usize, piece: &Piece) -> bool {
+    fn can_rewrite(&self, window: &PutWindow<'_>, held: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
         let all = (held + 1) * bytes;
         let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
-        (held < MIN_PUT_WINDOW || has_memory) && transfer.admits(held, bytes, self.rows.env.now())
+        (held < MIN_PUT_WINDOW || has_memory) && window.admits(held, bytes)
     }
 
-    async fn store_block(
+    async fn seal_block(
         &self,
         to: Destination<'_>,
         encrypt: bool,
         position: usize,
         plain: Bytes,
-    ) -> Result<BlockEntry, DomainError> {
+    ) -> Result<Sealed, DomainError> {
         let (len, level) = (plain.len(), self.config.compression);
         let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
         let secret = encrypt.then(|| self.new_secret(position, to.customer_key));
@@ -194,8 +190,7 @@ impl Blocks {
         };
         let Sealed { entry, envelope } =
             if len <= IN_LINE_BYTES { seal() } else { self.rows.env.run_blocking(seal).await? };
-        self.store_sealed(to.referrer, Sealed { entry, envelope: hold(envelope, claim) }).await?;
-        Ok(entry)
+        Ok(Sealed { entry, envelope: hold(envelope, claim) })
     }
 }
 

@@ -14,6 +14,7 @@ mod conditional;
 mod feed;
 mod items;
 mod replica;
+mod uplink;
 mod workers;
 
 use async_trait::async_trait;
@@ -29,6 +30,7 @@ use hayloft_gateway::store::items::K2vStore;
 use hayloft_gateway::store::{
     Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
 };
+use hayloft_proto::distance::Direction;
 use hayloft_proto::message::table::{
     IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
     RowBytes, RowOutcome, WriteMode,
@@ -66,6 +68,7 @@ pub(crate) struct Replicas {
     state: Arc<Mutex<State>>,
     /// K2V's.
     pub(crate) items: Items,
+    pub(crate) uplink: uplink::Uplink,
 }
 
 /// A read that was answered at once.
@@ -214,7 +217,7 @@ impl Replicas {
             trimmed: BTreeSet::new(),
             block_delay: Duration::ZERO,
         };
-        Self { state: Arc::new(Mutex::new(state)), items: Items::new() }
+        Self { state: Arc::new(Mutex::new(state)), items: Items::new(), uplink: uplink::Uplink::default() }
     }
 
     /// Chance in 256 that a write of rows is torn.
@@ -467,6 +470,7 @@ impl Store for Replicas {
     }
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
+        self.uplink.carry_block().await?;
         let mut state = self.state.lock();
         for (i, referred) in state.refer("put_block", vec![reference])? {
             assert_eq!(referred, [block], "a block comes with a reference to it");
@@ -475,6 +479,10 @@ impl Store for Replicas {
         }
         state.trimmed.remove(&block);
         Ok(())
+    }
+
+    fn round_trip(&self, _: &Hash, _: Direction) -> Duration {
+        self.uplink.round_trip()
     }
 
     async fn refer_blocks(
