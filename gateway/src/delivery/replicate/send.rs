@@ -4,7 +4,6 @@
 //! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
 
 use super::queue::Job;
-use super::worker::WorkerHandle;
 use crate::domain::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
 use crate::migration::copier::{Copier, Update, is_unchanged};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
@@ -30,6 +29,14 @@ pub(super) struct Replica {
     pub(super) copier: Copier,
     pub(super) rules: Replication,
     pub(super) planted: PlantedBugs,
+}
+
+/// What a job can ask about the worker that started it.
+pub(super) trait WorkerHandle: Sync {
+    /// If so, the next worker repeats the job, possibly on another gateway.
+    fn has_ended(&self) -> bool;
+    /// Whether another job waits for the key.
+    fn has_successor(&self, key: &str) -> bool;
 }
 
 /// What a job has done, whether or not it succeeded.
@@ -68,7 +75,7 @@ impl Replica {
         key: &str,
         job: &mut Job,
         progress: &mut Progress,
-        worker: &WorkerHandle,
+        worker: &impl WorkerHandle,
     ) -> Result<(), DomainError> {
         if is_ambiguous(&*self.copier.other, key).await? {
             let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
@@ -115,7 +122,7 @@ impl Replica {
         key: &str,
         job: &mut Job,
         progress: &mut Progress,
-        worker: &WorkerHandle,
+        worker: &impl WorkerHandle,
     ) -> Result<Option<ObjectHead>, DomainError> {
         let mut last = None;
         while let Some((_, &name)) = job.versions.first_key_value() {
@@ -180,7 +187,7 @@ impl Replica {
 
 /// Waits for the event of a change. Its job then sends the change once, and versions in their order. A write that was never
 /// acknowledged may have no event.
-async fn event_arrives(worker: &WorkerHandle, key: &str) -> bool {
+async fn event_arrives(worker: &impl WorkerHandle, key: &str) -> bool {
     for _ in 0..EVENT_CHECKS {
         if worker.has_successor(key) {
             return true;

@@ -4,7 +4,7 @@
 
 use super::probe::{describe, is_bucket_missing, probe};
 use super::queue::{Job, Queue, Retry, backoff};
-use super::send::{Progress, Replica, is_about_object};
+use super::send::{Progress, Replica, WorkerHandle, is_about_object};
 use super::state::{Reason, State, rules_id};
 use crate::delivery::subscription::{Stop, Subscription};
 use crate::domain::{DomainError, Shard, VersionName};
@@ -56,18 +56,13 @@ pub(super) struct Worker<'a> {
     pub(super) job_added: Notify,
 }
 
-/// What a job can ask about the worker that started it.
-pub(super) struct WorkerHandle(Weak<Mutex<Shared>>);
-
-impl WorkerHandle {
-    /// If so, the next worker repeats the job, possibly on another gateway.
-    pub(super) fn has_ended(&self) -> bool {
-        self.0.strong_count() == 0
+impl WorkerHandle for Weak<Mutex<Shared>> {
+    fn has_ended(&self) -> bool {
+        self.strong_count() == 0
     }
 
-    /// Whether another job waits for the key.
-    pub(super) fn has_successor(&self, key: &str) -> bool {
-        self.0.upgrade().is_some_and(|shared| shared.lock().queue.has_successor(key))
+    fn has_successor(&self, key: &str) -> bool {
+        self.upgrade().is_some_and(|shared| shared.lock().queue.has_successor(key))
     }
 }
 
@@ -238,7 +233,7 @@ impl<'a> Worker<'a> {
 
     /// The task outlives the worker: an upload that has begun must be followed by its second read.
     fn spawn_job(&self, key: String, mut job: Job) -> oneshot::Receiver<Finished> {
-        let (replica, worker) = (self.replica.clone(), WorkerHandle(Arc::downgrade(&self.shared)));
+        let (replica, worker) = (self.replica.clone(), Arc::downgrade(&self.shared));
         let (sender, receiver) = oneshot::channel();
         self.subscription.env.spawn("replicate object", async move {
             let mut progress = Progress::default();
