@@ -57,6 +57,12 @@ pub struct WanArgs {
     /// Disks of the load volumes; with 64 clients each they are as busy as virtual machines.
     #[arg(long, default_value_t = 4)]
     pub(super) volumes: u32,
+    /// MiB that the workload transfers uploads, restores and refills.
+    #[arg(long, default_value_t = 96, value_parser = clap::value_parser!(u64).range(1..=80_000))]
+    pub(super) mib: u64,
+    /// Give every host this upstream rate in Mbit/s, instead of the topology's.
+    #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) uplink: Option<u32>,
     /// Seed of jitter, loss and workloads.
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
@@ -127,6 +133,8 @@ pub(super) enum Workload {
     Latency,
     /// What operations send between sites, against what has to travel.
     Bytes,
+    /// Concurrent multipart uploads, a restore without a local copy, and the refill of a returning node.
+    Transfers,
     /// A load: popular and unpopular objects, 1 KiB to 1 MiB, read and written.
     Mixed,
     /// A load: packs of 4 MiB as backup programs write them, checks, restores.

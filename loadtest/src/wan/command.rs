@@ -14,6 +14,7 @@ use super::script;
 use super::session::Session;
 use super::store::Store;
 use super::topology::Topology;
+use super::transfers;
 use crate::load::{Kind, Subject, measure, weigh};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
@@ -34,6 +35,10 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     let mut topology = Topology::load(&args.topology)?;
     args.sysctl.iter().try_for_each(|setting| topology.set(setting))?;
     let events = script::parse(&topology, &args.events)?;
+    if let Some(mbit) = args.uplink {
+        topology.hosts.iter_mut().for_each(|host| host.up_mbit = Some(f64::from(mbit)));
+        topology.about = format!("{}; uplinks set to {mbit} Mbit/s", topology.about);
+    }
     println!("topology {}: {}", topology.name, topology.about);
     if args.proxy || netns::missing().is_some() {
         let why = netns::missing().map_or_else(|| "as asked".into(), |why| format!("since {why}"));
@@ -55,6 +60,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
         Workload::Accuracy => accuracy::run(env, &emulator, args.seconds).await.map(|_| ()),
         Workload::Latency => chart(env, args, emulator).await,
         Workload::Bytes => bytes(env, args, emulator).await,
+        Workload::Transfers => transfer(env, args, emulator).await,
         Workload::Mixed => loaded(env, args, emulator, Kind::Mixed, &events).await,
         Workload::Backup => loaded(env, args, emulator, Kind::Backup, &events).await,
         Workload::Website => loaded(env, args, emulator, Kind::Website, &events).await,
@@ -90,6 +96,22 @@ async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     session.stop(passed).await?;
     weights?;
     write(args, &report)
+}
+
+/// Uploads, a restore and a refill on limited links.
+async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
+    ensure!(args.events.is_empty(), "the workload transfers stops and starts nodes itself: remove --event");
+    let plan = transfers::Plan::new(emulator.topology())?;
+    let mut session = Session::start(env, args, emulator, "transfers").await?;
+    session.begin();
+    let outcome = transfers::run(env, &mut session, &plan, args.mib << 20).await;
+    session.end();
+    println!("\n{}", session.report.transfers_table());
+    let report = session.report.clone();
+    session.stop(matches!(outcome, Ok(true))).await?;
+    write(args, &report)?;
+    ensure!(outcome?, "requests failed: see the lines with FAIL");
+    Ok(())
 }
 
 /// The latency chart of all stores.

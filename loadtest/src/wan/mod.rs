@@ -24,6 +24,7 @@ mod script;
 mod session;
 mod store;
 mod topology;
+mod transfers;
 mod wire;
 
 pub use accuracy::{Path, paths, throughput};
@@ -36,6 +37,6 @@ pub use netns::missing;
 pub use page::page;
 pub use pipe::{Full, Pipe};
 pub use probe::{RoundTrip, round_trips};
-pub use result::{Link, ProcessUse, WanReport};
+pub use result::{Link, ProcessUse, Transfer, WanReport};
 pub use script::{Action, Event, parse as parse_events};
 pub use topology::{Host, HostRole, Topology};

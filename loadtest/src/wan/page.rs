@@ -1,6 +1,6 @@
 //! A run as one HTML page that needs nothing from elsewhere. Pure.
 
-use super::result::{Link, WanReport};
+use super::result::{Link, Transfer, WanReport};
 use crate::report::chart::{Bar, COLOURS, Frame, Group, Line, bars, escape, lines, short};
 use crate::report::{Operation, Run};
 use std::fmt::Write as _;
@@ -50,6 +50,7 @@ pub fn page(report: &WanReport) -> String {
         latency(&mut html, report, &stores);
     }
     weights(&mut html, report);
+    transfers(&mut html, &report.transfers);
     for run in &report.runs {
         let series = stores.iter().position(|store| *store == run.store).unwrap_or(0);
         load(&mut html, run, series);
@@ -186,6 +187,17 @@ fn weights(html: &mut String, report: &WanReport) {
         if let Some(ratio) = weight.ratio() {
             let _ = write!(html, "{ratio:.2}");
         }
+    }
+    *html += "</table>";
+}
+
+fn transfers(html: &mut String, transfers: &[Transfer]) {
+    if transfers.is_empty() {
+        return;
+    }
+    let _ = write!(html, "<h2>Transfers</h2><table><tr><th>{}", Transfer::HEADS.join("<th>"));
+    for transfer in transfers {
+        let _ = write!(html, "<tr><td>{}", transfer.cells().map(|cell| escape(&cell)).join("<td>"));
     }
     *html += "</table>";
 }

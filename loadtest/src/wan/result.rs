@@ -7,6 +7,7 @@ use crate::load::Weight;
 use crate::report::load::ms;
 use crate::report::{Machine, Operation, Run, Table};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The form that this program writes.
 pub(super) const FORMAT: u32 = 1;
@@ -43,6 +44,53 @@ pub struct WanReport {
     pub links: Vec<Link>,
     #[serde(default)]
     pub processes: Vec<ProcessUse>,
+    #[serde(default)]
+    pub transfers: Vec<Transfer>,
+}
+
+/// An upload, restore or refill of the workload `transfers`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Transfer {
+    pub store: String,
+    pub name: String,
+    /// The size of the object, in bytes.
+    pub payload: u64,
+    pub seconds: f64,
+    /// The bytes per second that the senders' links can carry.
+    pub capacity: f64,
+    /// The bytes that the senders put on the wire, with packet headers.
+    pub sent: u64,
+    pub requests: u64,
+    /// The number of failed requests, by error.
+    pub failures: BTreeMap<String, u64>,
+}
+
+impl Transfer {
+    pub(super) const HEADS: [&str; 8] = [
+        "store",
+        "transfer",
+        "MiB",
+        "seconds",
+        "requests",
+        "failed",
+        "payload share of link",
+        "bytes sent per byte",
+    ];
+
+    /// A failed transfer has no share, because it did not deliver its payload.
+    pub(super) fn cells(&self) -> [String; 8] {
+        let share = 100.0 * self.payload as f64 / (self.seconds * self.capacity);
+        [
+            self.store.clone(),
+            self.name.clone(),
+            (self.payload >> 20).to_string(),
+            format!("{:.1}", self.seconds),
+            self.requests.to_string(),
+            self.failures.values().sum::<u64>().to_string(),
+            if self.failures.is_empty() { format!("{share:.0} %") } else { "-".into() },
+            format!("{:.2}", self.sent as f64 / self.payload as f64),
+        ]
+    }
 }
 
 /// Bytes that passed from one host to another during the workload.
@@ -69,6 +117,7 @@ impl WanReport {
     pub fn stores(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         let all = self.operations.iter().flat_map(|one| one.stores.keys());
+        let all = all.chain(self.transfers.iter().map(|transfer| &transfer.store));
         for name in all.chain(self.runs.iter().map(|run| &run.store)) {
             if !names.contains(name) {
                 names.push(name.clone());
@@ -131,6 +180,15 @@ impl WanReport {
         table
     }
 
+    /// The workload `transfers`, for the terminal.
+    pub fn transfers_table(&self) -> Table {
+        let mut table = Table::new(Transfer::HEADS.map(str::to_owned));
+        for transfer in &self.transfers {
+            table.row(transfer.cells().into());
+        }
+        table
+    }
+
     /// Loads, for the terminal.
     pub fn runs_table(&self) -> Table {
         let heads = [
@@ -174,7 +232,15 @@ mod tests {
     use super::*;
     use crate::report::Bars;
     use hdrhistogram::Histogram;
-    use std::collections::BTreeMap;
+
+    #[test]
+    fn only_a_transfer_without_failures_has_a_share_of_the_link() {
+        let mut transfer =
+            Transfer { payload: 900, seconds: 10.0, capacity: 100.0, sent: 990, ..Transfer::default() };
+        assert_eq!(transfer.cells()[5..], ["0", "90 %", "1.10"]);
+        transfer.failures.insert("503 SlowDown".into(), 2);
+        assert_eq!(transfer.cells()[5..], ["2", "-", "1.10"]);
+    }
 
     #[test]
     fn a_report_survives_json_and_shows_ratios() {

@@ -46,6 +46,12 @@ impl Store {
         self.daemons.iter_mut().filter(|daemon| daemon.host == host).try_for_each(Daemon::kill)
     }
 
+    /// SIGKILL of Hayloft's storage node on a host. Its gateway keeps running.
+    pub(super) fn kill_storage(&mut self, host: usize) -> Result<()> {
+        let is_storage = |daemon: &&mut Daemon| daemon.host == host && daemon.name.starts_with("storage ");
+        self.daemons.iter_mut().filter(is_storage).try_for_each(Daemon::kill)
+    }
+
     /// Starts those daemons of a host that do not run.
     pub(super) fn start_host(&mut self, host: usize) -> Result<()> {
         self.daemons.iter_mut().filter(|daemon| daemon.host == host).try_for_each(Daemon::start)
