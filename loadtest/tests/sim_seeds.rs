@@ -145,6 +145,25 @@ fn more_seeds_pass_with_the_mechanisms_of_large_clusters() {
     OTHERS.for_each(large);
 }
 
+fn thin(seed: u64) {
+    passes(
+        Options { thin: Some(true), ..options(seed) },
+        " --thin",
+        &["transfer: upload", "transfer: download"],
+    );
+}
+
+#[test]
+fn transfers_on_thin_links_survive_faults() {
+    thin(FIRST);
+}
+
+#[test]
+#[ignore = "long: deploy/scripts/test.sh simulator"]
+fn more_seeds_pass_on_thin_links() {
+    OTHERS.take(3).for_each(thin);
+}
+
 #[test]
 fn machines_join_and_are_removed_behind_nat() {
     let options = Options { members: Some(Members::Joining), nat: Some(true), ..options(JOINING) };
@@ -307,7 +326,9 @@ fn regression_seeds_pass(is_selected: impl Fn(Workload) -> bool) {
             let k2v = words.contains(&"k2v");
             let encryption = (!words.contains(&"encryption")).then_some(Encryption::Off);
             let feed = Some(words.contains(&"feed"));
-            let report = simulate(&Options { workload: Some(workload), k2v, feed, encryption, ..options });
+            let thin = Some(words.contains(&"thin"));
+            let report =
+                simulate(&Options { workload: Some(workload), k2v, feed, thin, encryption, ..options });
             ran += 1;
             if !report.passed() {
                 failures.push(format!("{line}\n{}", report.explain(3)));

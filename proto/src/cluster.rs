@@ -38,6 +38,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+/// Is given the destination, the method and the head of a call.
+pub type CallHook = Box<dyn Fn(NodeId, u16, &[u8]) + Send + Sync>;
+
 /// For telling a node our layout, and the shortest time between two such tellings.
 const TEACH_DEADLINE: Duration = Duration::from_secs(5);
 const TEACH_INTERVAL: Duration = Duration::from_millis(500);
@@ -100,6 +103,7 @@ pub struct Cluster {
     /// The epoch in force.
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
+    call_hook: OnceLock<CallHook>,
     calls: OnceLock<Calls>,
     sealer: Sealer,
 }
@@ -125,6 +129,7 @@ impl Cluster {
             taught: Mutex::default(),
             releases: Releases::default(),
             planted: OnceLock::new(),
+            call_hook: OnceLock::new(),
             calls: OnceLock::new(),
             sealer: Sealer::default(),
         })
@@ -138,6 +143,11 @@ impl Cluster {
     /// For the simulator. Only the first call has an effect.
     pub fn plant_bugs(&self, bugs: PlantedBugs) {
         let _ = self.planted.set(bugs);
+    }
+
+    /// For the simulator: calls `hook` whenever a call is issued, before it waits in any queue. Only the first hook is kept.
+    pub fn on_call(&self, hook: CallHook) {
+        let _ = self.call_hook.set(hook);
     }
 
     pub(crate) fn has_bug(&self, bug: PlantedBug) -> bool {
@@ -301,6 +311,9 @@ impl Cluster {
         deadline: Duration,
         opened: Option<&OpenedReply>,
     ) -> Result<(M::Reply, Body), RpcError> {
+        if let Some(hook) = self.call_hook.get() {
+            hook(node, M::METHOD, &head);
+        }
         let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());

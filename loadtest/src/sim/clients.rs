@@ -80,7 +80,7 @@ impl Site {
     }
 
     /// Runs a request, which moves that many bytes, as a task of its gateway; it is judged whether it was served in time.
-    async fn request<T: Send + 'static>(
+    pub(super) async fn request<T: Send + 'static>(
         &self,
         (operation, bytes): (&str, u64),
         gateway: usize,
@@ -113,7 +113,7 @@ impl Site {
             // A client that gave up needs no answer.
             let _ = done.send(work.await);
         });
-        match tokio::time::timeout(PATIENCE, result).await {
+        match tokio::time::timeout(PATIENCE + self.world.knobs.queueing_time(), result).await {
             Ok(Ok(result)) => result.map_err(Failure::Domain),
             Ok(Err(_)) => Err(Failure::Lost),
             Err(_) => {
@@ -185,8 +185,7 @@ impl Site {
 
     /// Puts a content that other keys have too.
     pub(super) async fn put_alike(&self, who: &str, gateway: usize, key: &str, choice: u64) -> bool {
-        let named =
-            Named::alike(self.history.generation(), choice, self.world.knobs.domain.block_size as u64);
+        let named = Named::alike(self.history.generation(), choice, self.world.knobs.size_unit());
         self.put_named(who, gateway, key, named, 0).await
     }
 
@@ -290,6 +289,19 @@ impl Site {
             parts.push(part);
             offset = end;
         }
+        self.complete(who, &target, &named, parts, || random.random_range(0..gateways)).await
+    }
+
+    /// Completes an upload of `named`. Each attempt goes through the gateway that `next_gateway` returns.
+    pub(super) async fn complete(
+        &self,
+        who: &str,
+        target: &UploadRef,
+        named: &Named,
+        parts: Vec<NamedPart>,
+        mut next_gateway: impl FnMut() -> usize,
+    ) -> bool {
+        let (key, len) = (target.key.as_str(), named.len);
         // All tries are one write: whichever takes effect, the others find it done.
         let result = async {
             let (mut unknown, start) = (None, self.now());
@@ -300,7 +312,7 @@ impl Site {
                     checksum: None,
                     size: Some(len),
                 };
-                let gateway = random.random_range(0..gateways);
+                let gateway = next_gateway();
                 let ticket =
                     self.journal.begin_repeat(key, Intent::Create(ChangeKind::CompleteUpload, len), start);
                 let result = self.request(("complete", len), gateway, move |front| {
@@ -332,7 +344,12 @@ impl Site {
         }
     }
 
-    async fn create_upload(&self, gateway: usize, key: &str, metadata: ObjectMetadata) -> Option<UploadRef> {
+    pub(super) async fn create_upload(
+        &self,
+        gateway: usize,
+        key: &str,
+        metadata: ObjectMetadata,
+    ) -> Option<UploadRef> {
         let (name, class) = (key.to_owned(), self.class);
         let created = self.request(("create upload", 0), gateway, move |front| {
             Box::pin(async move {
@@ -355,10 +372,7 @@ impl Site {
 
     /// Every kind of write once through a gateway, on keys of their own. What failed.
     pub(super) async fn every_write(&self, gateway: usize) -> Vec<&'static str> {
-        let (block, inline) = {
-            let domain = &self.world.knobs.domain;
-            (domain.block_size as u64, domain.inline_max as u64)
-        };
+        let (block, inline) = (self.world.knobs.size_unit(), self.world.knobs.domain.inline_max as u64);
         let random = &mut rng(self.world.seed(), "every write");
         let mut failed = Vec::new();
         let mut check = |name, good: bool| failed.extend((!good).then_some(name));
@@ -370,7 +384,7 @@ impl Site {
         failed
     }
 
-    async fn part(
+    pub(super) async fn part(
         &self,
         gateway: usize,
         target: &UploadRef,
@@ -387,7 +401,9 @@ impl Site {
         });
         let result = result.await;
         self.count("put part", &result);
-        let done = result.ok()?;
+        let failed =
+            |failure: &Failure| self.world.log.event("t", format!("put part {number} failed: {failure}"));
+        let done = result.inspect_err(failed).ok()?;
         Some(NamedPart { number, etag: done.etag, checksum: None })
     }
 
@@ -429,7 +445,7 @@ impl Site {
         let from = part.map_or(0, |part| (named.len as f64 * part) as u64);
         let read = self.request(("get's body", named.len), gateway, {
             let named = named.clone();
-            move |_| Box::pin(async move { read(object, &named, from).await })
+            move |_| Box::pin(async move { read(object, &named, from..u64::MAX).await })
         });
         let read = read.await;
         self.count("get's body", &read);

@@ -54,7 +54,7 @@ pub struct SimArgs {
     #[arg(long)]
     k2v: bool,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "feed", "members", "nat", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -68,6 +68,9 @@ pub struct SimArgs {
     /// Whether some zones are behind NAT; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL")]
     nat: Option<bool>,
+    /// Whether the zones have uplinks of 2 to 40 Mbit/s, and blocks the default size; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    thin: Option<bool>,
     /// Whether the cluster is encrypted, and whether its keys change; drawn from the seed if not given.
     #[arg(long)]
     encryption: Option<Encryption>,
@@ -119,6 +122,7 @@ impl SimArgs {
             feed: self.feed,
             members: self.members,
             nat: self.nat,
+            thin: self.thin,
             encryption: self.encryption,
             dishonest: self.dishonest,
             recovery: self.recovery,
@@ -139,13 +143,14 @@ impl SimArgs {
         let members =
             self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
         let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
+        let thin = self.thin.map(|thin| format!(" --thin {thin}")).unwrap_or_default();
         let encryption =
             self.encryption.map(|mode| format!(" --encryption {}", mode.name())).unwrap_or_default();
         let dishonest =
             self.dishonest.map(|what| format!(" --dishonest {}", what.name())).unwrap_or_default();
         let recovery = if self.recovery { " --recovery" } else { "" };
         format!(
-            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{shares}{large}{feed}{members}{nat}{encryption}{dishonest}{recovery}"
+            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{shares}{large}{feed}{members}{nat}{thin}{encryption}{dishonest}{recovery}"
         )
     }
 }

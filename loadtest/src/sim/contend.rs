@@ -230,7 +230,8 @@ async fn write(
     let log = &site.world.log;
     let domain = &site.world.knobs.domain;
     // Inline, at its edge, or some blocks.
-    let long = if random.random_bool(0.1) { 3 * domain.block_size } else { domain.inline_max };
+    let long =
+        if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
     let most = if random.random_bool(0.3) { long } else { 10 };
     let len = random.random_range(0..=most);
     // Between the look at the condition and the write lies the upload.

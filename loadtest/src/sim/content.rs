@@ -88,24 +88,24 @@ pub(super) fn body(named: &Named, range: Range<u64>, cut: u64) -> Body {
     }))
 }
 
-/// Reads from `from` on; what is wrong with the bytes, if anything.
+/// Reads a range, which may reach beyond the end; what is wrong with the bytes, if anything.
 pub(super) async fn read(
     object: OpenObject,
     named: &Named,
-    from: u64,
+    range: Range<u64>,
 ) -> Result<Option<String>, DomainError> {
-    let mut stream = object.read(from..u64::MAX);
-    let mut at = from;
+    let (mut at, last) = (range.start, range.end.min(named.len));
+    let mut stream = object.read(range);
     while let Some(bytes) = stream.next().await {
         let bytes = bytes?;
         let end = at + bytes.len() as u64;
-        if end > named.len {
-            return Ok(Some(format!("more than {} bytes", named.len)));
+        if end > last {
+            return Ok(Some(format!("more than {last} bytes")));
         }
         if named.bytes(at..end) != bytes {
             return Ok(Some(format!("wrong bytes between {at} and {end}")));
         }
         at = end;
     }
-    Ok((at != named.len).then(|| format!("ends at {at} of {} bytes", named.len)))
+    Ok((at != last).then(|| format!("ends at {at} of {last} bytes")))
 }

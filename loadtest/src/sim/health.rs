@@ -117,7 +117,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         tokio::time::sleep(REROUTE).await;
     }
     let mut failed = Vec::new();
-    if !site.put("t", gateway, "probe/zone", 2 * world.knobs.domain.block_size as u64, 0).await {
+    if !site.put("t", gateway, "probe/zone", 2 * world.knobs.size_unit(), 0).await {
         failed.push("a put failed".to_owned());
     }
     for key in site.keys().iter().map(String::as_str).chain(["probe/zone"]) {

@@ -333,8 +333,9 @@ impl Act<'_> {
             return Ok(None);
         };
         let content = named.clone();
-        let wrong =
-            self.site.call(self.gateway, move |_| Box::pin(async move { read(object, &content, 0).await }));
+        let wrong = self
+            .site
+            .call(self.gateway, move |_| Box::pin(async move { read(object, &content, 0..u64::MAX).await }));
         if let Some(wrong) = wrong.await? {
             self.site.violated(self.key, format!("{wrong}; the version claims to be {named:?}"));
         }
@@ -479,8 +480,7 @@ pub(super) async fn run(site: Site, shelf: Shelf, client: usize, until: Duration
     let random = &mut rng(site.world.seed(), &format!("keeper {client} {now}"));
     let (keys, gateways): (Vec<String>, _) = (keys().collect(), site.world.knobs.gateways.len());
     let think = site.world.knobs.think.as_micros() as u64 / 2;
-    let (block, inline) =
-        (site.world.knobs.domain.block_size as u64, site.world.knobs.domain.inline_max as u64);
+    let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
     while site.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
         let key = &keys[random.random_range(0..keys.len())];

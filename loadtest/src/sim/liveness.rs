@@ -37,7 +37,7 @@ pub(super) fn judge(
         return;
     }
     let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
-    let bound = BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX);
+    let bound = BASE + PER_BLOCK * u32::try_from(blocks).unwrap_or(u32::MAX) + world.knobs.queueing_time();
     let failed = error.filter(|error| {
         // Contention is up to the other clients, and too much at once up to this one's small limits.
         let own = matches!(

@@ -8,8 +8,8 @@
 //! forgeries (`encryption`), the change feed with its consumers (`feed`), and erasure coding and witnesses (`shares`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options failure scan net seams secure log knobs forge` ← `world` ← `faults liveness inspect` ← `clients feed::journal` ← `members` ←
-//! `operator k2v` ← `workload contend keep settle health encryption feed` ← `shares` ← `run` ← `meta scale` ← `command`.
+//! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect` ← `clients feed::journal` ← `members` ←
+//! `operator k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `run` ← `meta scale` ← `command`.
 
 #[cfg(test)]
 mod bridged;
@@ -29,6 +29,8 @@ mod inspect;
 mod k2v;
 mod keep;
 mod knobs;
+#[cfg(test)]
+mod late_calls;
 mod liveness;
 mod log;
 mod members;
@@ -59,6 +61,10 @@ mod snapshots;
 mod sparse;
 #[cfg(test)]
 mod staged;
+#[cfg(test)]
+mod thin_links;
+mod time_bounds;
+mod transfers;
 mod workload;
 mod world;
 

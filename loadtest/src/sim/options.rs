@@ -354,6 +354,8 @@ pub struct Options {
     pub members: Option<Members>,
     /// Whether some zones are behind NAT; drawn from the seed if not given.
     pub nat: Option<bool>,
+    /// Whether the zones have thin uplinks, and blocks the default size; drawn from the seed if not given.
+    pub thin: Option<bool>,
     /// Drawn from the seed if not given.
     pub encryption: Option<Encryption>,
     /// Drawn from the seed if not given.

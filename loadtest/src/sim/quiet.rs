@@ -35,6 +35,7 @@ async fn cluster(
         bug,
         members: Some(Members::Secret),
         nat: Some(false),
+        thin: Some(false),
         feed: Some(false),
         encryption: Some(Encryption::Off),
         ..Options::default()

@@ -10,7 +10,8 @@ use super::options::{Bug, Dishonesty, Options};
 use super::report::Report;
 use super::world::{Front, Standing, World};
 use super::{
-    contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle, shares, workload,
+    contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle, shares,
+    transfers, workload,
 };
 use crate::check;
 use hayloft_common::crypt;
@@ -185,11 +186,12 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Opti
         let keepers =
             (0..world.knobs.keepers).map(|client| keep::run(site.clone(), shelf.clone(), client, until));
         let on_items = (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
-        let (_, _, _, _, followed) = tokio::join!(biased;
+        let (_, _, _, _, (), followed) = tokio::join!(biased;
             crate::workload::together(&world.tester, "client", clients),
             crate::workload::together(&world.tester, "contender", contenders),
             crate::workload::together(&world.tester, "keeper", keepers),
             crate::workload::together(&world.tester, "K2V client", on_items),
+            transfers::run(site),
             following,
         );
         followers = followed;

@@ -8,8 +8,7 @@ use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
 fn size(site: &Site, random: &mut StdRng) -> u64 {
-    let (block, inline) =
-        (site.world.knobs.domain.block_size as u64, site.world.knobs.domain.inline_max as u64);
+    let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
     // What goes in one message is either before or after a change of layout, and there is more of it.
     let first = if site.world.knobs.turmoil && random.random_bool(0.7) { 5..6 } else { 0..20 };
     match random.random_range(first) {

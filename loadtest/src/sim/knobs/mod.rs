@@ -8,12 +8,13 @@ mod members;
 mod nat;
 mod share_settings;
 mod shares;
+mod thin;
 mod topology;
 
 pub(super) use consumers::{FeedKnobs, Trimming};
 pub(super) use large::replaced_of;
 pub(super) use share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger, WITNESS_ZONE};
-pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival};
+pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, ThinLinks};
 
 use super::faults::mix::Mix;
 use super::net::HostId;
@@ -103,6 +104,8 @@ pub(super) struct Knobs {
     pub(super) rpc: Limits,
     pub(super) members: MemberKnobs,
     pub(super) nat: Nat,
+    /// `None` if links have unlimited bandwidth.
+    pub(super) thin: Option<ThinLinks>,
     pub(super) encryption: EncryptionKnobs,
     /// `None` if the bucket has no change feed.
     pub(super) feed: Option<FeedKnobs>,
@@ -213,6 +216,7 @@ impl Knobs {
         knobs.draw_nat(options);
         knobs.draw_encryption(options);
         knobs.draw_feed(options);
+        knobs.draw_thin_links(options);
         knobs
     }
 
@@ -312,6 +316,7 @@ impl Knobs {
             rpc: rpc(random),
             members: MemberKnobs::default(),
             nat: Nat::default(),
+            thin: None,
             encryption: EncryptionKnobs::default(),
             feed: None,
             shares: None,

@@ -1,4 +1,4 @@
-//! The settings of a run that concern membership, reachability and encryption.
+//! The settings of a run that concern membership, reachability, bandwidth and encryption.
 
 use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::{Dishonesty, Encryption, Members};
@@ -8,6 +8,15 @@ use crate::sim::options::{Dishonesty, Encryption, Members};
 pub(in crate::sim) struct Nat {
     pub(in crate::sim) closed: Vec<HostId>,
     pub(in crate::sim) inbound: Inbound,
+}
+
+/// Zones that are connected as homes are. Rates are in bytes per second.
+#[derive(Clone, Debug)]
+pub(in crate::sim) struct ThinLinks {
+    /// For each zone.
+    pub(in crate::sim) uplinks: Vec<u64>,
+    /// The bytes that clients may be transferring at once, and that a request may therefore have to wait for.
+    pub(in crate::sim) backlog: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

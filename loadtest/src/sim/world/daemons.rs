@@ -147,17 +147,30 @@ impl World {
         let (this, knobs) = (self.clone(), self.knobs.encryption);
         let forger =
             (knobs.dishonesty != Dishonesty::Off && knobs.forger == host).then(|| self.forger.clone());
-        let wrap = move |honest: Arc<dyn Handler>| match forger {
-            Some(forger) => forger.wrap(honest),
-            None => honest,
+        let (bounds, id, name) = (self.time_bounds.clone(), self.id(host), self.name(host));
+        let data_disks = self.state.lock().storage[host].disks.clone();
+        let wrap = move |honest: Arc<dyn Handler>| {
+            let handler = match forger {
+                Some(forger) => forger.wrap(honest),
+                None => honest,
+            };
+            bounds.watch_node(id, name, data_disks, handler)
         };
         env.spawn("start", async move {
             match daemon::start_wrapped(parts, wrap).await {
-                Ok(node) => *running.lock() = Some(node),
+                Ok(started) => {
+                    this.attach(host, &started.node.control.cluster);
+                    *running.lock() = Some(started);
+                }
                 Err(error) => this.start_failed(host, &error),
             }
         });
         Ok(())
+    }
+
+    /// Connects the cluster handle of a daemon that has just started to the simulation.
+    fn attach(&self, host: HostId, cluster: &Cluster) {
+        self.time_bounds.watch_caller(self.id(host), cluster);
     }
 
     /// A daemon that can't start ends, and is started again until it can.
@@ -192,6 +205,7 @@ impl World {
         let empty = ActiveLayout::empty(PARAMETERS, self.knobs.partition_bits);
         let zone = Some(format!("z{}", self.zone(host)));
         let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
+        self.attach(host, &cluster);
         let membership = Membership::new(cluster.clone(), None, self.peers(host), StagedChanges::default());
         membership.start();
         cluster.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());

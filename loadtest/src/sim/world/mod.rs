@@ -18,6 +18,7 @@ use super::log::{FAULT, Log};
 use super::net::{HostId, SimNetwork};
 use super::options::{Bug, Options};
 use super::seams::{SimClock, SimEntropy, SimTasks};
+use super::time_bounds::TimeBounds;
 use anyhow::Context as _;
 use hayloft_common::env::{Clock as _, Env};
 use hayloft_common::id::NodeId;
@@ -140,6 +141,7 @@ pub(super) struct World {
     pub(super) tester: Env,
     /// It has an effect only in runs with a dishonest node.
     pub(super) forger: Forger,
+    pub(super) time_bounds: TimeBounds,
     seed: u64,
     pub(super) bug: Option<Bug>,
     state: Arc<Mutex<State>>,
@@ -201,6 +203,11 @@ impl World {
             tasks: Arc::new(SimTasks::new(seed)),
             net: Arc::new(network.host(hosts.len())),
         };
+        for (zone, rate) in knobs.thin.iter().flat_map(|thin| thin.uplinks.iter().enumerate()) {
+            let inside = (0..hosts.len()).filter(|host| hosts[*host].zone == zone);
+            network.add_uplink(&tester, inside, *rate);
+        }
+        let time_bounds = TimeBounds::new(log.clone());
         let gateways = vec![None; knobs.gateways.len()];
         let state = State {
             hosts,
@@ -216,7 +223,8 @@ impl World {
         };
         let (bug, state) = (options.bug, Arc::new(Mutex::new(state)));
         let forger = Forger::new(rng(seed, "forger"));
-        let world = Self { log, network, knobs: Arc::new(knobs), tester, forger, seed, bug, state };
+        let world =
+            Self { log, network, knobs: Arc::new(knobs), tester, forger, time_bounds, seed, bug, state };
         world.found_cluster();
         for spare in world.storage_hosts().filter(|host| world.knobs.is_spare(*host)) {
             world.set_standing(spare, Standing::Spare);
@@ -345,7 +353,7 @@ impl World {
 
     /// What was noted.
     pub(super) fn faults(&self) -> Vec<String> {
-        self.state.lock().faults.clone()
+        [self.state.lock().faults.clone(), self.time_bounds.violations()].concat()
     }
 
     /// Makes a host's wall clock wrong by this many microseconds.
@@ -369,6 +377,7 @@ impl World {
     pub(super) fn pause(&self, host: HostId, paused: bool) {
         let tasks = self.state.lock().hosts[host].tasks.clone();
         tasks.pause(paused);
+        self.time_bounds.note_pause(self.id(host), paused);
     }
 
     /// Hosts that faults may strike.

@@ -1,0 +1,77 @@
+//! What a seed decides about bandwidth: a few runs have the uplinks of homes, and blocks of the default size.
+
+use super::{Knobs, ThinLinks, ZONES, pick, rng};
+use crate::sim::options::Options;
+use hayloft_common::config::BlockRelay;
+use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
+use hayloft_proto::limits::Limits;
+use rand::RngExt as _;
+use std::time::Duration;
+
+/// The share of the seeds that have thin links. Such a run moves megabytes, and costs as much as several others.
+const SHARE: f64 = 0.04;
+const UPLINKS_MBIT: [u64; 5] = [2, 5, 10, 20, 40];
+/// See [`Knobs::size_unit`].
+const SIZE_UNIT: u64 = 16 << 10;
+/// The uploads of `transfers::run` and of the other clients.
+const BACKLOG: u64 = 10 << 20;
+/// How often the backlog may have to cross one uplink: without relaying it goes to two zones, and a fault may repeat that.
+const CROSSINGS: u64 = 4;
+
+impl ThinLinks {
+    pub(in crate::sim) fn new(uplinks_mbit: [u64; ZONES], backlog: u64) -> Self {
+        Self { uplinks: uplinks_mbit.iter().map(|mbit| mbit * 125_000).collect(), backlog }
+    }
+}
+
+impl Knobs {
+    /// The unit of the sizes of ordinary objects. It is the block size, except on thin links, where only `transfers` writes whole blocks.
+    pub(in crate::sim) fn size_unit(&self) -> u64 {
+        if self.thin.is_some() { SIZE_UNIT } else { self.domain.block_size as u64 }
+    }
+
+    /// The longest that a request may wait for bandwidth. It is added to the clients' timeout and to the liveness bound.
+    pub(in crate::sim) fn queueing_time(&self) -> Duration {
+        let Some(thin) = &self.thin else { return Duration::ZERO };
+        let slowest = thin.uplinks.iter().min();
+        slowest.map_or(Duration::ZERO, |rate| Duration::from_secs(CROSSINGS * thin.backlog / rate))
+    }
+
+    pub(super) fn draw_thin_links(&mut self, options: &Options) {
+        let random = &mut rng(options.seed, "thin links");
+        let drawn = random.random_bool(SHARE) && options.bug.is_none() && !options.large;
+        if !options.thin.unwrap_or(drawn) {
+            return;
+        }
+        let uplinks = [(); ZONES].map(|()| pick(random, &UPLINKS_MBIT));
+        let uplinks = if random.random_bool(0.5) { [uplinks[0]; ZONES] } else { uplinks };
+        self.thin = Some(ThinLinks::new(uplinks, BACKLOG));
+        self.domain.block_size = DEFAULT_BLOCK_SIZE;
+        self.domain.block_ram_buffer_max = pick(random, &[8, 16, 128]) * DEFAULT_BLOCK_SIZE;
+        self.domain.block_relay =
+            pick(random, &[BlockRelay::Auto, BlockRelay::Auto, BlockRelay::Always, BlockRelay::Never]);
+        // With the tiny windows of other runs, the round trip would limit a transfer, and not the link.
+        let Limits { data_frame, stream_window, body_budget, max_queued_bytes, .. } = Limits::default();
+        self.rpc = Limits { data_frame, stream_window, body_budget, max_queued_bytes, ..self.rpc.clone() };
+        self.large_parts = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_seeds_have_thin_links_and_they_keep_their_cluster_and_faults() {
+        let draw = |seed, thin| Knobs::draw(&Options { seed, thin, ..Options::default() });
+        let thin: Vec<u64> = (0..500).filter(|seed| draw(*seed, None).thin.is_some()).collect();
+        assert!((10..40).contains(&thin.len()), "{thin:?}");
+        for seed in thin {
+            let (with, without) = (draw(seed, None), draw(seed, Some(false)));
+            assert_eq!(with.domain.block_size, DEFAULT_BLOCK_SIZE);
+            let rest =
+                |knobs: Knobs| format!("{:?}", (knobs.storage, knobs.latency, knobs.mix, knobs.workers));
+            assert_eq!(rest(with), rest(without));
+        }
+    }
+}

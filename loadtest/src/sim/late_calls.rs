@@ -1,0 +1,93 @@
+//! Block puts that take longer than calls with rows may (`common/docs/garbage-collection.md`). `time_bounds` watches these runs too.
+
+use super::faults::ledger::Ledger;
+use super::knobs::Knobs;
+use super::quiet::on_a_changed_cluster;
+use super::world::World;
+use super::{inspect, settle};
+use crate::history::State;
+use hayloft_common::codec;
+use hayloft_common::config::BlockRelay;
+use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
+use hayloft_common::schema::{BlockRefRow, TableId};
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::body::Body;
+use hayloft_proto::message::block::{GetBlock, PutBlock};
+use hayloft_proto::message::table::RowBytes;
+use hayloft_storage::meta::{Direction, KeyRange, Space, Step};
+use hayloft_storage::tables::stored::Stored;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const NOW: Duration = Duration::ZERO;
+
+#[test]
+fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions) = (None, false);
+        (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
+        knobs.domain.block_relay = BlockRelay::Never;
+    };
+    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+        let world = &site.world;
+        // Rows are staged only once the nodes have checkpoints.
+        assert!(site.put("t", 0, "first", 10_000, 0).await);
+        world.network.add_uplink(&world.tester, world.hosts().filter(|host| world.zone(*host) == 0), 10_000);
+        let start = Instant::now();
+        assert!(site.put("t", 0, "photo", 240_000, 0).await, "{}", world.log.text());
+        assert!(start.elapsed() > CALL_DEADLINE);
+        site.get("t", 0, "photo", None).await.unwrap();
+    });
+}
+
+/// The only reference that node 0 has.
+fn reference(world: &World) -> BlockRefRow {
+    let (view, mut rows) = (world.metadata_view(0).unwrap(), Vec::new());
+    let scan = view.scan(
+        Space::Table(TableId::BlockRef),
+        &KeyRange::all(),
+        Direction::Forward,
+        &mut |key, value| {
+            rows.push(Stored::parse(TableId::BlockRef, key, value).unwrap().decode_short(key).unwrap());
+            Step::Next
+        },
+    );
+    scan.unwrap();
+    let [row] = rows.try_into().unwrap();
+    row
+}
+
+/// The references and blocks of all nodes.
+async fn stored(world: &World) -> (usize, usize) {
+    let nodes = inspect::cluster(world, false).await.unwrap().nodes;
+    (nodes.iter().map(|node| node.references.len()).sum(), nodes.iter().map(|node| node.copies.len()).sum())
+}
+
+#[test]
+fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again() {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions, knobs.long, knobs.partition_bits) = (None, false, true, 1);
+        knobs.workers.anti_entropy_interval = Duration::from_mins(1);
+    };
+    on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
+        let (world, ledger) = (&site.world, Ledger::new(1));
+        assert!(site.put("t", 0, "photo", 10_000, 0).await);
+        let cluster = world.membership(world.gateway_hosts().start).unwrap().cluster().clone();
+        let row = reference(world);
+        let get = GetBlock { block: row.block };
+        let ((), body) = cluster.call(world.id(0), &get, Body::empty(), CALL_DEADLINE).await.unwrap();
+        let envelope = body.collect(DEFAULT_BLOCK_SIZE).await.unwrap();
+        assert!(site.delete("t", 0, "photo", false).await);
+        settle::converge(world, &ledger, world.log.now()).await;
+        assert_eq!(stored(world).await, (0, 0));
+
+        let late =
+            PutBlock::new(row.block, RowBytes { table: TableId::BlockRef, bytes: codec::encode(&row) });
+        cluster.call(world.id(1), &late, envelope.into(), CALL_DEADLINE).await.unwrap();
+        sleep(Duration::from_mins(3)).await;
+        assert_eq!(stored(world).await, (3, 3));
+        assert_eq!(site.get("t", 0, "photo", None).await.unwrap(), State::Absent);
+        settle::converge(world, &ledger, world.log.now()).await;
+        assert_eq!(stored(world).await, (0, 0));
+    });
+}

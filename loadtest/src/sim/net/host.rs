@@ -1,0 +1,302 @@
+//! The simulated network as one host sees it: dialling, listening, and the ends of its streams.
+
+use super::pipe::{Item, Pipe};
+use super::{HostId, Inbound, SimNetwork};
+use async_trait::async_trait;
+use bytes::{Buf as _, Bytes};
+use hayloft_common::env::{Accepted, BoxStream, Listener, Net};
+use parking_lot::Mutex;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep};
+
+/// Bytes that may be under way in one direction before the writer has to wait.
+const IN_FLIGHT: usize = 1 << 20;
+/// How long a dial to a silent host takes to fail, and between its packets.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
+const DIAL_RETRY: Duration = Duration::from_secs(1);
+/// Bytes that a socket accepts before a thin uplink has sent them.
+const SEND_BUFFER: usize = 256 << 10;
+
+impl SimNetwork {
+    /// The view of one host, in its present life.
+    pub(in crate::sim) fn host(&self, host: HostId) -> SimNet {
+        let life = self.0.lock().life(host);
+        SimNet { network: self.clone(), host, life }
+    }
+}
+
+/// One end of a stream.
+struct SimStream {
+    network: SimNetwork,
+    local: HostId,
+    remote: HostId,
+    life: u64,
+    incoming: Arc<Mutex<Pipe>>,
+    outgoing: Arc<Mutex<Pipe>>,
+    timer: Pin<Box<Sleep>>,
+}
+
+fn reset() -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionReset, "simulated reset")
+}
+
+impl AsyncRead for SimStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        loop {
+            let mut state = this.network.0.lock();
+            let mut pipe = this.incoming.lock();
+            pipe.reader = Some(cx.waker().clone());
+            let Some((at, _)) = pipe.queue.front().filter(|_| !pipe.unmapped) else { return Poll::Pending };
+            let at = *at;
+            if state.is_cut((this.remote, this.local)) {
+                state.stalled.retain(|waker| !waker.will_wake(cx.waker()));
+                state.stalled.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            if at > Instant::now() {
+                drop((pipe, state));
+                this.timer.as_mut().reset(at);
+                match std::future::Future::poll(this.timer.as_mut(), cx) {
+                    Poll::Ready(()) => continue,
+                    Poll::Pending => return Poll::Pending,
+                }
+            }
+            drop(state);
+            match pipe.queue.pop_front() {
+                Some((_, Item::Data(mut data))) => {
+                    let take = data.len().min(out.remaining());
+                    out.put_slice(&data[..take]);
+                    pipe.bytes -= take;
+                    if take < data.len() {
+                        data.advance(take);
+                        pipe.queue.push_front((at, Item::Data(data)));
+                    }
+                    if let Some(writer) = pipe.writer.take() {
+                        writer.wake();
+                    }
+                    return Poll::Ready(Ok(()));
+                }
+                Some((at, Item::Reset)) => {
+                    pipe.queue.push_front((at, Item::Reset));
+                    return Poll::Ready(Err(reset()));
+                }
+                Some((at, Item::End)) => {
+                    pipe.queue.push_front((at, Item::End));
+                    return Poll::Ready(Ok(()));
+                }
+                None => return Poll::Pending,
+            }
+        }
+    }
+}
+
+impl AsyncWrite for SimStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let mut state = this.network.0.lock();
+        let mut pipe = this.outgoing.lock();
+        if pipe.ended {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::BrokenPipe, "written after shutdown")));
+        }
+        if let Some(at) = pipe.reader_gone {
+            if Instant::now() >= at && !pipe.unmapped && !state.is_cut((this.remote, this.local)) {
+                return Poll::Ready(Err(reset()));
+            }
+            // Sent into the void; the news of that is still under way.
+            return Poll::Ready(Ok(data.len()));
+        }
+        if data.is_empty() {
+            return Poll::Ready(Ok(0));
+        }
+        if pipe.bytes >= IN_FLIGHT || pipe.unsent.len() >= SEND_BUFFER {
+            pipe.writer = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let link = (this.local, this.remote);
+        let uplink = state.uplink(link);
+        let data =
+            if uplink.is_some() { &data[..data.len().min(SEND_BUFFER - pipe.unsent.len())] } else { data };
+        let random = state.random();
+        let take =
+            if random.is_multiple_of(8) { 1 + (random >> 8) as usize % data.len() } else { data.len() };
+        state.note(link, &data[..take]);
+        if let Some(scanner) = &mut state.scanner {
+            scanner.scan_stream(&mut pipe.tail, &data[..take]);
+        }
+        if let Some(uplink) = uplink.map(|index| &mut state.uplinks[index]) {
+            if pipe.unsent.is_empty() {
+                uplink.waiting.push_back((link, Arc::downgrade(&this.outgoing)));
+                uplink.wake.notify_one();
+            }
+            pipe.unsent.extend_from_slice(&data[..take]);
+            return Poll::Ready(Ok(take));
+        }
+        pipe.push(Instant::now() + state.delay(link), Item::Data(Bytes::copy_from_slice(&data[..take])));
+        if let Some(reader) = pipe.reader.take() {
+            reader.wake();
+        }
+        Poll::Ready(Ok(take))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().end();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl SimStream {
+    fn end(&self) {
+        let at = Instant::now() + self.network.0.lock().delay((self.local, self.remote));
+        let mut pipe = self.outgoing.lock();
+        // Behind unsent bytes, the uplink sends the end.
+        if !std::mem::replace(&mut pipe.ended, true) && pipe.unsent.is_empty() {
+            pipe.push(at, Item::End);
+            if let Some(reader) = pipe.reader.take() {
+                reader.wake();
+            }
+        }
+    }
+}
+
+impl Drop for SimStream {
+    fn drop(&mut self) {
+        if self.network.0.lock().life(self.local) != self.life {
+            // A crashed host sends no last words.
+            return;
+        }
+        self.end();
+        let at = Instant::now() + self.network.0.lock().delay((self.local, self.remote));
+        let mut pipe = self.incoming.lock();
+        pipe.reader_gone.get_or_insert(at);
+        if let Some(writer) = pipe.writer.take() {
+            writer.wake();
+        }
+    }
+}
+
+/// The network as one host sees it.
+pub(in crate::sim) struct SimNet {
+    network: SimNetwork,
+    host: HostId,
+    life: u64,
+}
+
+fn host_of(addr: &str) -> Option<HostId> {
+    addr.strip_prefix("host")?.split(':').next()?.parse().ok()
+}
+
+impl SimNet {
+    fn stream(
+        &self,
+        (local, life): (HostId, u64),
+        remote: HostId,
+        incoming: &Arc<Mutex<Pipe>>,
+        outgoing: &Arc<Mutex<Pipe>>,
+    ) -> BoxStream {
+        Box::new(SimStream {
+            network: self.network.clone(),
+            local,
+            remote,
+            life,
+            incoming: incoming.clone(),
+            outgoing: outgoing.clone(),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+        })
+    }
+
+    /// The round trip of a dial, unless no packet gets through now.
+    fn reach(&self, remote: HostId) -> Option<Duration> {
+        let mut state = self.network.0.lock();
+        let (there, back) = ((self.host, remote), (remote, self.host));
+        let lost = state.closed.get(&there) == Some(&Inbound::Dropped)
+            || state.is_cut(there)
+            || state.is_cut(back)
+            || state.silent.contains(&remote);
+        (!lost).then(|| state.delay(there) + state.delay(back))
+    }
+}
+
+#[async_trait]
+impl Net for SimNet {
+    async fn dial(&self, addr: &str) -> io::Result<BoxStream> {
+        let remote = host_of(addr).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::NotFound, format!("{addr} is not an address of the simulation"))
+        })?;
+        let give_up = Instant::now() + DIAL_TIMEOUT;
+        let round_trip = loop {
+            if let Some(round_trip) = self.reach(remote) {
+                break round_trip;
+            }
+            if Instant::now() >= give_up {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {addr}")));
+            }
+            tokio::time::sleep(DIAL_RETRY).await;
+        };
+        tokio::time::sleep(round_trip).await;
+        let (accept, life) = {
+            let state = self.network.0.lock();
+            let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
+            (accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.life(remote))
+        };
+        let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
+        let accept = accept.ok_or_else(refused)?;
+        let to = self.network.pipe((self.host, remote));
+        let from = self.network.pipe((remote, self.host));
+        let theirs = self.stream((remote, life), self.host, &to, &from);
+        let ours = self.stream((self.host, self.life), remote, &from, &to);
+        accept.send((theirs, format!("host{}", self.host))).map_err(|_| refused())?;
+        Ok(ours)
+    }
+
+    async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
+        let mut state = self.network.0.lock();
+        let addr = match addr.strip_suffix(":0") {
+            Some(host) => {
+                state.next_port += 1;
+                format!("{host}:{}", state.next_port)
+            }
+            None => addr.to_owned(),
+        };
+        if host_of(&addr) != Some(self.host) {
+            let text = format!("{addr} is not an address of host{}", self.host);
+            return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, text));
+        }
+        if state.listeners.contains_key(&addr) {
+            return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{addr} is in use")));
+        }
+        let (tx, rx) = mpsc::unbounded_channel();
+        state.listeners.insert(addr.clone(), (self.host, tx));
+        Ok(Box::new(SimListener { addr, rx: tokio::sync::Mutex::new(rx) }))
+    }
+}
+
+struct SimListener {
+    addr: String,
+    rx: tokio::sync::Mutex<mpsc::UnboundedReceiver<(BoxStream, String)>>,
+}
+
+#[async_trait]
+impl Listener for SimListener {
+    async fn accept(&self) -> io::Result<Accepted> {
+        match self.rx.lock().await.recv().await {
+            Some((stream, from)) => Ok(Accepted::new(stream, from)),
+            // Only when the host has crashed: its tasks are being dropped.
+            None => std::future::pending().await,
+        }
+    }
+
+    fn local_addr(&self) -> String {
+        self.addr.clone()
+    }
+}

@@ -1,0 +1,191 @@
+//! Three homes with thin uplinks and default settings: what concurrent transfers cost, and that they survive a reconnect.
+
+use super::clients::Site;
+use super::knobs::{Knobs, ThinLinks, ZONES};
+use super::net::{HostId, Inbound, Link};
+use super::quiet::on_a_changed_cluster;
+use super::world::World;
+use futures::future::join3;
+use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
+use hayloft_storage::workers::Settings;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const MIB: u64 = 1 << 20;
+const SECOND: Duration = Duration::from_secs(1);
+const UPLINK_MBIT: u64 = 10;
+const ONE_WAY: Duration = Duration::from_millis(15);
+/// Ten parts, as many as boto3 sends at once.
+const BACKUP: u64 = 10 * MIN_PART_SIZE;
+
+/// Runs `test` with a storage node in each home, and a gateway in home 0.
+fn in_three_homes<T, F: Future<Output = T>>(test: impl FnOnce(Site) -> F) -> T {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions, knobs.workers) = (None, false, Settings::default());
+        (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
+        knobs.thin = Some(ThinLinks::new([UPLINK_MBIT; ZONES], BACKUP));
+        for (one_way, _) in knobs.latency.iter_mut().flatten().filter(|(one_way, _)| !one_way.is_zero()) {
+            *one_way = ONE_WAY;
+        }
+    };
+    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test)
+}
+
+/// The log's lines about requests that failed.
+fn failures(world: &World) -> Vec<String> {
+    let text = world.log.text();
+    text.lines()
+        .filter(|line| line.contains(" failed: ") || line.contains(" Unknown: "))
+        .map(Into::into)
+        .collect()
+}
+
+/// Waits until the uplinks carry only gossip.
+async fn until_idle(world: &World) {
+    let total = || world.network.sent_by_uplinks().iter().sum::<u64>();
+    for _ in 0..100 {
+        let before = total();
+        sleep(5 * SECOND).await;
+        if total() - before < 100_000 {
+            return;
+        }
+    }
+    panic!("the uplinks stay busy");
+}
+
+#[derive(Debug)]
+struct Cost {
+    /// The share of the senders' uplinks that was payload while the transfer ran.
+    share: f64,
+    /// What they sent for each byte of payload, including what followed the transfer.
+    bytes_per_byte: f64,
+}
+
+/// Runs a transfer of `payload` bytes, which the homes `senders` send. It must succeed.
+async fn cost(
+    world: &World,
+    senders: Range<usize>,
+    payload: u64,
+    transfer: impl Future<Output = bool>,
+) -> Cost {
+    until_idle(world).await;
+    let sent = || world.network.sent_by_uplinks()[senders.clone()].iter().sum::<u64>();
+    let (before, start) = (sent(), Instant::now());
+    assert!(Box::pin(transfer).await, "{:#?}", failures(world));
+    let capacity = (senders.len() as u64 * UPLINK_MBIT * 125_000) as f64 * start.elapsed().as_secs_f64();
+    until_idle(world).await;
+    Cost { share: payload as f64 / capacity, bytes_per_byte: (sent() - before) as f64 / payload as f64 }
+}
+
+#[test]
+fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
+    in_three_homes(|site| async move {
+        let world = &site.world;
+        let upload = cost(world, 0..1, BACKUP, site.upload_in_parts(0, "backup", BACKUP)).await;
+        world.crash(0, true, 0);
+        let restore =
+            cost(world, 1..3, BACKUP, site.download_in_ranges(0, "backup", BACKUP, MIN_PART_SIZE)).await;
+        println!("upload: {upload:.2?}, restore: {restore:.2?}");
+        for cost in [upload, restore] {
+            assert!(cost.share > 0.85 && cost.bytes_per_byte < 1.1, "{cost:.2?}");
+        }
+    });
+}
+
+#[test]
+fn a_returning_node_is_sent_each_block_once() {
+    const MISSED: u64 = 4 * MIN_PART_SIZE;
+    in_three_homes(|site| async move {
+        let world = &site.world;
+        world.crash(2, true, 0);
+        assert!(site.upload_in_parts(0, "missed", MISSED).await, "{:#?}", failures(world));
+        // Until no relay is retried any more.
+        sleep(Duration::from_mins(11)).await;
+        let refill = async {
+            let full = world.disk(2, 0).used() + MISSED;
+            world.start(2);
+            let filled = async {
+                while world.disk(2, 0).used() < full {
+                    sleep(SECOND / 10).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_mins(5), filled).await.is_ok()
+        };
+        let refill = cost(world, 0..2, MISSED, refill).await;
+        println!("refill: {refill:.2?}");
+        assert!((1.0..1.1).contains(&refill.bytes_per_byte), "{refill:.2?}");
+    });
+}
+
+/// A home's router reconnects. Its connections vanish without a reset, and it is offline for a while. It can then dial out, but its name
+/// still resolves to the old address for some seconds.
+async fn reconnect(world: &World, home: usize) {
+    let (inside, outside): (Vec<HostId>, Vec<HostId>) =
+        world.hosts().partition(|host| world.zone(*host) == home);
+    let inbound: Vec<Link> = outside.iter().flat_map(|from| inside.iter().map(|to| (*from, *to))).collect();
+    let both: Vec<Link> = inbound.iter().flat_map(|(from, to)| [(*from, *to), (*to, *from)]).collect();
+    for link in &inbound {
+        world.network.drop_mappings(link.0, link.1);
+        world.network.close(*link, Inbound::Dropped);
+    }
+    world.network.cut(&both);
+    sleep(10 * SECOND).await;
+    world.network.heal(&both);
+    sleep(5 * SECOND).await;
+    for link in inbound {
+        world.network.open(link);
+    }
+}
+
+/// Lets `home` reconnect during an upload and a download, while the storage node of `down` is off. The download crosses the links only if
+/// that is node 0.
+fn transfers_survive_a_reconnect(home: usize, down: Option<HostId>) {
+    const LEN: u64 = 2 * MIN_PART_SIZE + MIB;
+    in_three_homes(|site| async move {
+        let world = &site.world;
+        assert!(site.upload_in_parts(0, "old", LEN).await, "{:#?}", failures(world));
+        until_idle(world).await;
+        if let Some(down) = down {
+            world.crash(down, false, 0);
+            sleep(30 * SECOND).await;
+        }
+        let fault = async {
+            sleep(2 * SECOND).await;
+            reconnect(world, home).await;
+        };
+        let start = world.log.now();
+        let transfers = join3(
+            site.upload_in_parts(0, "new", LEN),
+            site.download_in_ranges(0, "old", LEN, 4 * MIB),
+            fault,
+        );
+        let (uploaded, downloaded, ()) = Box::pin(transfers).await;
+        assert!(uploaded && downloaded, "began at {start:.3?}: {:#?}", failures(world));
+        assert!(site.download_in_ranges(0, "new", LEN, LEN).await, "{:#?}", failures(world));
+        assert!(site.violations.lock().is_empty());
+    });
+}
+
+#[test]
+fn transfers_survive_a_reconnect_of_the_gateways_home() {
+    for down in [None, Some(0), Some(2)] {
+        println!("down: {down:?}");
+        transfers_survive_a_reconnect(0, down);
+    }
+}
+
+#[test]
+fn transfers_survive_a_reconnect_of_another_home() {
+    for home in [1, 2] {
+        transfers_survive_a_reconnect(home, None);
+    }
+}
+
+#[test]
+fn transfers_survive_a_reconnect_of_another_home_while_one_is_down() {
+    for down in [0, 2] {
+        println!("down: {down}");
+        transfers_survive_a_reconnect(1, Some(down));
+    }
+}
