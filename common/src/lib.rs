@@ -40,4 +40,3 @@ pub mod stamp;
 pub mod telemetry;
 pub mod throttle;
 pub mod times;
-pub mod window;

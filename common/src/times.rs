@@ -7,11 +7,14 @@
 
 use std::time::Duration;
 
-/// The timeout of a data call. An operation waits this long only if too few nodes reply to form a quorum.
+/// The timeout of a data call. An operation waits this long only if too few nodes reply to form a quorum. For the transfer of a block, it
+/// counts from the connection's last progress.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(20);
 /// The timeout of a call that pulls rows from a peer. It allows for one page on a 1 Mbit/s link.
 pub const PULL_DEADLINE: Duration = Duration::from_secs(30);
-/// The longest time for which a message or reply can be in flight.
+/// The longest time that the transfer of a block may take, however steadily its connection moves.
+pub const TRANSFER_LIFETIME: Duration = Duration::from_mins(10);
+/// The longest time for which a message or reply can be in flight, unless it transfers a block.
 pub const MESSAGE_LIFETIME: Duration = Duration::from_mins(1);
 /// Read repair does not write back a row that was read longer ago than this.
 pub const REPAIR_MAX_AGE: Duration = Duration::from_secs(30);
@@ -60,3 +63,6 @@ const _: () = assert!(within(&[CONDITIONAL_STEP, MESSAGE_LIFETIME], MIN_PROMISE_
 const _: () = assert!(within(&[HEARTBEAT, HEARTBEAT_RETRY], RENEWAL_MAX_AGE));
 const _: () = assert!(within(&[RENEWAL_MAX_AGE], COMMIT_MAX_AGE));
 const _: () = assert!(within(&[COMMIT_MAX_AGE, MESSAGE_LIFETIME], MIN_UNCOMMITTED_AGE));
+const _: () = assert!(within(&[COMMIT_MAX_AGE, TRANSFER_LIFETIME], MIN_UNCOMMITTED_AGE));
+// An upload that has waited for its slowest block can still renew its references.
+const _: () = assert!(within(&[HEARTBEAT, TRANSFER_LIFETIME], RENEWAL_MAX_AGE));

@@ -102,6 +102,7 @@ pub fn start(parts: Parts) -> Core {
     // The order of writes does not depend on the time of day: the own clock does, and never steps.
     let order = HybridClock::new(env.clone());
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
+    env.spawn("usage report", hayloft_proto::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::with_limits(cluster, domain.block_relay, late, polls));
     let env = Env { clock, ..env };
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());

@@ -7,11 +7,11 @@ use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLO
 use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
-/// Blocks that one upload may always have in flight. Over distance its window is larger (`common::window`).
+/// Blocks that one upload has in flight, unless the link is full. Over distance it has more (`proto::flow::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
 /// Blocks of one version that are read and stored again at once, because a new reference alone would not make them safe.
 pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;
-/// Blocks that one download may always fetch ahead of its client, the one being sent included. Over distance its window is larger.
+/// Blocks that one download fetches ahead of its client, the one being sent included. The same exceptions apply.
 pub const MIN_GET_WINDOW: usize = 4;
 /// Work on no more bytes than this is done in line: handing it to another thread and back costs as much.
 pub const IN_LINE_BYTES: usize = 64 << 10;
@@ -26,7 +26,7 @@ pub const TURN_WAIT: Duration = Duration::from_secs(5);
 /// How long the gateway polls for the outcome of a conditional write whose accept got no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Longest wait for buffer memory before a request is refused with "slow down".
+/// A request that waits for buffer memory is refused with "slow down" when no waiter has got any for this long.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 /// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -48,13 +48,13 @@ async fn an_upload_survives_a_link_that_turns_slow_before_or_during_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_upload_over_a_dead_link_fails_after_the_attempts_of_one_block() {
+async fn an_upload_over_a_dead_link_fails_after_one_timeout() {
     let (store, gateway) = distant().await;
     set_time_per_block(&store, Duration::from_hours(1));
     let began = Instant::now();
     let failed = put(&gateway, &bucket(1), "k", &noise(80 * BLOCK, 1)).await;
     assert!(matches!(failed, Err(DomainError::Unavailable { .. })), "{failed:?}");
-    assert!(began.elapsed() < Duration::from_secs(141));
+    assert!(began.elapsed() < Duration::from_secs(21));
 }
 
 #[tokio::test]

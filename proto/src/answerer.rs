@@ -5,10 +5,11 @@ use crate::body::{Body, Command, Piece, Returns};
 use crate::conn::{End, Event};
 use crate::connections::{CallPermit, Gates, Shared};
 use crate::error::{RemoteCode, RpcError};
+use crate::flow::progress::{Progress, while_moving};
 use crate::frame::{Frame, Request};
 use crate::greet::Greeted;
 use crate::handler::Incoming;
-use crate::hello::Agreed;
+use crate::hello::{Agreed, Kind};
 use crate::limits::MAX_ERROR_TEXT;
 use crate::link::{GOAWAY_STOPPING, GOAWAY_VIOLATION, Link, LinkError, TURNS, follows};
 use crate::widen::{self, PADDING};
@@ -25,6 +26,8 @@ use tokio::sync::mpsc;
 struct Serving {
     task: TaskHandle,
     arriving: Option<mpsc::UnboundedSender<Piece>>,
+    /// For a block: when its last byte came, from which the deadline counts.
+    received: Option<Arc<Progress>>,
     _permit: CallPermit,
 }
 
@@ -175,7 +178,7 @@ impl Answerer<'_> {
             }
             Command::Cut => self.cut = true,
             // Only the calling end gets these.
-            Command::Call(_) | Command::CancelCall(_) => {}
+            Command::Call(_) | Command::CancelCall(_) | Command::CutIfIdle => {}
         }
     }
 
@@ -206,6 +209,9 @@ impl Answerer<'_> {
             Event::Request { stream, request } => self.start(stream, request),
             Event::Data { stream, end, bytes } => {
                 let Some(call) = self.calls.get_mut(&stream) else { return };
+                if let Some(received) = call.received.as_ref().filter(|_| end) {
+                    received.note();
+                }
                 if let Some(pieces) = &call.arriving {
                     // A handler that went away reads no more.
                     let _ = pieces.send(Piece::Data(bytes));
@@ -256,6 +262,10 @@ impl Answerer<'_> {
             deadline,
             trace: request.trace,
         };
+        let received = (self.link.kind == Kind::Bulk && arriving.is_some()).then(Arc::<Progress>::default);
+        // Until then the block may be waiting behind others, so any progress of the connection counts.
+        let progress = received.clone().map(|received| (received, self.link.progress.clone()));
+        let progress = move || progress.as_ref().and_then(|(received, link)| received.last().or(link.last()));
         let handler = self.shared.handler.clone();
         let guard = AnswerOnDrop { commands: self.commands.clone(), stream, answer: None };
         let task = self.shared.env.spawn("rpc call", async move {
@@ -265,9 +275,9 @@ impl Answerer<'_> {
                     _ => handler.handle(call).await,
                 }
             };
-            let answer = tokio::time::timeout(deadline, work).await;
+            let answer = while_moving(deadline, progress, work).await;
             guard.finish(answer.unwrap_or(Err(RpcError::Timeout)));
         });
-        self.calls.insert(stream, Serving { task, arriving, _permit: permit });
+        self.calls.insert(stream, Serving { task, arriving, received, _permit: permit });
     }
 }

@@ -286,6 +286,8 @@ pub(crate) enum Command {
     Stop,
     /// Close now.
     Cut,
+    /// Close now, unless a call runs.
+    CutIfIdle,
 }
 
 /// A call on its way to a connection.

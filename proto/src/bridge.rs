@@ -2,12 +2,17 @@
 //! (`common/docs/membership.md`, "Bridges").
 //!
 //! Tickets are only handed out over authenticated calls, so only members are served. The two ends run their own TLS and
-//! handshake through the joined connections: a bridge can delay or end them, but not read or change them.
+//! handshake through the joined connections: a bridge can delay or end them, but not read or change them. What it carries to and from other
+//! zones counts against this node's rate limits.
 
 use crate::error::{RemoteCode, RpcError};
+use crate::flow::paced::Traffic;
+use crate::flow::{Direction, Flow};
 use crate::gate::Gate;
+use crate::hello::{Kind, Role};
 use crate::limits::Limits;
 use crate::message::bridge::{Callback, OpenBridge, Ticket};
+use crate::secure::Way;
 use crate::trust::Trust;
 use hayloft_common::env::{Accepted, BoxStream, Env};
 use hayloft_common::id::NodeId;
@@ -33,9 +38,10 @@ pub struct Bridge {
     env: Env,
     trust: Arc<Trust>,
     limits: Arc<Limits>,
+    flow: Arc<Flow>,
     connections: Arc<Gate>,
     nodes: Mutex<BTreeMap<NodeId, Polling>>,
-    tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<Accepted>>>,
+    tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, Way)>>>,
 }
 
 /// A node that can be called back.
@@ -53,18 +59,19 @@ pub(crate) struct Expected {
     bridge: Arc<Bridge>,
     ticket: Ticket,
     bulk: bool,
-    arrival: oneshot::Receiver<Accepted>,
+    arrival: oneshot::Receiver<(Accepted, Way)>,
 }
 
 impl Expected {
-    pub(crate) async fn arrive(mut self) -> io::Result<BoxStream> {
-        let Ok(Ok(accepted)) = timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await else {
+    pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, Way)> {
+        let Ok(Ok((accepted, way))) = timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
+        else {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the node did not call back"));
         };
         if self.bulk {
-            (accepted.is_bulk)();
+            accepted.socket.tune_for_bulk();
         }
-        Ok(accepted.stream)
+        Ok((accepted, way))
     }
 }
 
@@ -75,9 +82,22 @@ impl Drop for Expected {
 }
 
 impl Bridge {
-    pub(crate) fn new(env: Env, trust: Arc<Trust>, limits: Arc<Limits>) -> Arc<Self> {
+    pub(crate) fn new(env: Env, trust: Arc<Trust>, limits: Arc<Limits>, flow: Arc<Flow>) -> Arc<Self> {
         let connections = Gate::new(limits.max_bridged);
-        Arc::new(Self { env, trust, limits, connections, nodes: Mutex::default(), tickets: Mutex::default() })
+        Arc::new(Self {
+            env,
+            trust,
+            limits,
+            flow,
+            connections,
+            nodes: Mutex::default(),
+            tickets: Mutex::default(),
+        })
+    }
+
+    /// The node's flow control, which its server shares.
+    pub(crate) fn flow(&self) -> &Arc<Flow> {
+        &self.flow
     }
 
     /// Answers a poll of `node`.
@@ -142,6 +162,10 @@ impl Bridge {
             let _permit = permit;
             let carry = async {
                 let (near, far) = futures::future::try_join(near.arrive(), far.arrive()).await?;
+                let kind = if bulk { Kind::Bulk } else { Kind::Small };
+                let role = if this.flow.is_storage_node(caller) { Role::Storage } else { Role::Gateway };
+                let near = this.pace(near, Traffic { hop: caller, kind, caller: role, answers: Direction::Upload });
+                let far = this.pace(far, Traffic { hop: target, kind, caller: role, answers: Direction::Download });
                 this.splice(near, far, if bulk { BULK_BUFFER } else { SMALL_BUFFER }).await
             };
             let result = tokio::select! { biased;
@@ -155,13 +179,20 @@ impl Bridge {
     }
 
     /// Takes a connection that presented a ticket. False if the ticket is unknown, used or expired.
-    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted) -> bool {
+    pub(crate) fn accept(&self, ticket: Ticket, accepted: Accepted, way: Way) -> bool {
         let expected = self.tickets.lock().remove(&ticket);
-        expected.is_some_and(|expected| expected.send(accepted).is_ok())
+        expected.is_some_and(|expected| expected.send((accepted, way)).is_ok())
+    }
+
+    fn pace(&self, (accepted, way): (Accepted, Way), traffic: Traffic) -> BoxStream {
+        match way {
+            Way::Network => self.flow.pace(accepted.stream, accepted.socket, traffic),
+            Way::LocalSocket => accepted.stream,
+        }
     }
 
     async fn splice(&self, near: BoxStream, far: BoxStream, buffer: usize) -> io::Result<()> {
-        // Both ends send pings, and give up much earlier. This only frees a connection whose ends have both vanished.
+        // Both ends send pings, and give up at about this time. This only frees a connection whose ends have both vanished.
         let stall = self.limits.dead_after * 3;
         let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
         let both = futures::future::try_join(

@@ -67,6 +67,11 @@ impl Line {
         let _ = self.commands.send(Command::Cut);
     }
 
+    pub(crate) fn cut_if_idle(&self) {
+        // It may have closed already.
+        let _ = self.commands.send(Command::CutIfIdle);
+    }
+
     /// Sends a call and waits for its answer; the deadline is the caller's to keep. `measured`: its
     /// duration counts as the peer's latency.
     pub(crate) async fn call(
@@ -229,10 +234,13 @@ impl Caller {
         let mut moved = false;
         while let Poll::Ready(command) = self.inbox.poll_recv(cx) {
             // `None`: nobody can call any more, and nobody reads an answer.
-            let Some(command) = command.filter(|command| !matches!(command, Command::Cut)) else {
-                return Err(LinkError::Done);
-            };
-            self.on_command(command);
+            match command {
+                None | Some(Command::Cut) => return Err(LinkError::Done),
+                Some(Command::CutIfIdle) if self.calls.is_empty() && self.waiting.is_empty() => {
+                    return Err(LinkError::Done);
+                }
+                Some(command) => self.on_command(command),
+            }
             moved = true;
         }
         Ok(moved)
@@ -260,8 +268,8 @@ impl Caller {
             Command::Consumed { stream, bytes } => self.link.conn.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => self.cancel(stream),
             Command::Stop => self.stopping = true,
-            // Only the answering end gets the first, and `poll_inbox` handles the second.
-            Command::Respond { .. } | Command::Cut => {}
+            // Only the answering end gets the first, and `poll_inbox` handles the others.
+            Command::Respond { .. } | Command::Cut | Command::CutIfIdle => {}
         }
     }
 

@@ -11,6 +11,7 @@ use crate::client::{CallOptions, Pool};
 use crate::counted::Calls;
 use crate::error::RpcError;
 use crate::hello::Role;
+use crate::message::block::TRANSFERS;
 use crate::message::membership::{LearnLayout, SyncRoster};
 use crate::message::{self, Class, Message};
 use crate::releases::Releases;
@@ -117,7 +118,7 @@ impl Cluster {
         layout: ActiveLayout,
         store: Arc<dyn LayoutStore>,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        let cluster = Arc::new(Self {
             env,
             pool,
             zone,
@@ -132,7 +133,30 @@ impl Cluster {
             call_hook: OnceLock::new(),
             calls: OnceLock::new(),
             sealer: Sealer::default(),
-        })
+        });
+        cluster.update_zones();
+        cluster
+    }
+
+    fn update_zones(&self) {
+        let layout = self.layout.load();
+        self.pool.flow().set_zones(self.own_zone(&layout), &layout);
+    }
+
+    fn own_zone<'a>(&'a self, layout: &'a ActiveLayout) -> Option<&'a str> {
+        self.zone.as_deref().or_else(|| Some(layout.current.roles.get(&self.pool.local_id())?.zone.as_str()))
+    }
+
+    /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
+    pub(crate) fn node_beside(&self) -> Option<NodeId> {
+        let is_beside =
+            |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.beside && stats.connected);
+        self.pool.peers().into_iter().find(is_beside)
+    }
+
+    /// Whether a storage node on this machine counts this gateway's traffic.
+    pub fn is_beside_node(&self) -> bool {
+        self.node_beside().is_some()
     }
 
     /// Counts calls from now on. Once.
@@ -220,6 +244,7 @@ impl Cluster {
         }
         let new = Arc::new(layout);
         self.layout.rcu(|old| if old.epoch < new.epoch { new.clone() } else { old.clone() });
+        self.update_zones();
         self.epochs.send_if_modified(|epoch| {
             let newer = *epoch < new.epoch;
             *epoch = new.epoch.max(*epoch);
@@ -317,7 +342,14 @@ impl Cluster {
         let span = tracing::debug_span!("call", message = M::NAME, node = %node.short());
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
-        let result = match self.pool.call(node, options, M::METHOD, head, body).instrument(span).await {
+        let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);
+        // Garbage collection relies on a fixed deadline for everything but blocks.
+        let answer = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
+            Box::pin(tokio::time::timeout(deadline, call)).await.unwrap_or(Err(RpcError::Timeout))
+        } else {
+            call.await
+        };
+        let result = match answer {
             Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
@@ -453,7 +485,7 @@ impl Cluster {
     pub(crate) fn preference(&self, node: NodeId) -> Preference {
         let layout = self.layout.load();
         let zone_of = |node: &NodeId| layout.current.roles.get(node).map(|role| role.zone.as_str());
-        let own_zone = self.zone.as_deref().or_else(|| zone_of(&self.pool.local_id()));
+        let own_zone = self.own_zone(&layout);
         let stats = self.pool.peer_stats(node);
         Preference {
             down: !stats.connected || self.is_suspect(node, &stats),

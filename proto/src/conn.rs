@@ -273,6 +273,13 @@ impl Conn {
         }
     }
 
+    /// Tells the peer that its bytes are arriving, by a credit of nothing. Every release accepts that for any stream that was opened.
+    pub fn acknowledge(&mut self) {
+        if self.last_stream > 0 {
+            self.push_small(Frame::Credit { stream: self.last_stream, bytes: 0 });
+        }
+    }
+
     pub fn ping(&mut self, number: u64) {
         self.push_small(Frame::Ping(number));
     }

@@ -27,9 +27,10 @@ use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
-use hayloft_common::times::CALL_DEADLINE;
+use hayloft_common::times::{CALL_DEADLINE, TRANSFER_LIFETIME};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The retry limit of an operation that meets layout changes or nodes that are not ready.
 pub(crate) const MAX_EPOCH_RETRIES: usize = 14;
@@ -131,6 +132,19 @@ impl Moves {
     }
 }
 
+/// Whether the transfer of a block, which began at `began` and has failed with `error`, is worth repeating because a node that was lost
+/// meanwhile has reconnected. It waits for that while the network seems to be down, as during a router's daily reconnect.
+pub(crate) async fn has_reconnected(cluster: &Cluster, error: &FanoutError, began: Instant) -> bool {
+    let FanoutError::NoQuorum { errors, .. } = error else { return false };
+    let is_lost = |error: &RpcError| matches!(error, RpcError::Unreachable { .. });
+    let lost: Vec<NodeId> =
+        errors.iter().filter(|(_, error)| is_lost(error)).map(|(node, _)| *node).collect();
+    !lost.is_empty()
+        && !errors.iter().any(|(_, error)| error.is_conflict())
+        && began.elapsed() < TRANSFER_LIFETIME
+        && cluster.pool().await_reconnect(&lost, began).await
+}
+
 /// Sends `message` (with `body`, unless empty) to every node of the write sets of `place`, and returns the replies
 /// that were there when a quorum of each set had accepted.
 ///
@@ -203,8 +217,10 @@ pub async fn write_bounded<M: Message>(
         if !moves.newer && !rejected.is_empty() {
             return Err(FanoutError::Rejected { replies: rejected });
         }
-        // A much later retry could arrive after a newer tombstone has been garbage collected, and resurrect the row.
-        let is_late = cluster.env().now().saturating_sub(began) > CALL_DEADLINE;
+        // A much later retry could arrive after a newer tombstone has been garbage collected, and resurrect the row. The reference of a block
+        // would only be collected again.
+        let lifetime = if late.is_some() { TRANSFER_LIFETIME } else { CALL_DEADLINE };
+        let is_late = cluster.env().now().saturating_sub(began) > lifetime;
         if is_late || !moves.again(tries).await {
             let wanted = tracker.wanted();
             return Err(FanoutError::NoQuorum { wanted, answered: accepted.len(), errors });

@@ -3,12 +3,16 @@
 //! The nearest replica is called first, and the next one when it fails, returns corrupt data, has only a fragment, or is slow. Layout changes
 //! are followed as in [`crate::fanout`].
 //!
-//! Time that a block waits behind earlier blocks from the same node does not count as slow: a duplicate would only take their bandwidth.
+//! A block that crosses the link first waits for room in its window, and is then fetched from the site with the shortest queue. A node that
+//! is delivering does not count as slow: a duplicate would only take bandwidth from it.
 
 use crate::calls::{Call, start};
 use crate::cluster::Cluster;
+use crate::distance::{self, queue_delay, stall_timeout};
 use crate::error::{RemoteCode, RpcError};
-use crate::fanout::{FanoutError, MAX_EPOCH_RETRIES, Moves, hedge_delay};
+use crate::fanout::{FanoutError, MAX_EPOCH_RETRIES, Moves, has_reconnected};
+use crate::flow::Direction::Download;
+use crate::flow::progress::{Progress, while_moving};
 use crate::message::Message;
 use crate::message::block::GetBlock;
 use bytes::Bytes;
@@ -20,19 +24,35 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Share};
 use hayloft_common::schema::place_of_block;
+use hayloft_common::times::CALL_DEADLINE;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// The least wait for a second fragment before a third is requested. It crosses an uplink that is usually busy with the same download, and
-/// a duplicate would halve the rate.
-const FRAGMENT_HEDGE: Duration = Duration::from_secs(2);
+/// The least pause of a node that has begun to send a block before another one is asked. TCP needs this long to recover from several losses.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
 const ONLY_A_FRAGMENT: &str = "it has only one fragment of the block";
 
 /// A valid reply, and the nodes that reported or returned a bad copy. The caller should notify those nodes.
 pub struct GoodReply<T> {
     pub value: T,
     pub bad: Vec<NodeId>,
+}
+
+/// The length of a block's envelope.
+#[derive(Clone, Copy, Debug)]
+pub struct Length {
+    /// For flow control.
+    pub expected: usize,
+    /// A longer one is an error.
+    pub max: usize,
+}
+
+impl From<usize> for Length {
+    fn from(max: usize) -> Self {
+        Self { expected: max, max }
+    }
 }
 
 /// Calls the other replicas of `place` until `check` accepts a reply. `check` receives the reply and its whole body (at most `max_body`
@@ -44,15 +64,15 @@ pub async fn any<M: Message, T>(
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
 ) -> Result<GoodReply<T>, FanoutError> {
-    gather(cluster, place, message, max_body, |reply, body| check(reply, body).map(Some)).await
+    gather(cluster, place, message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
 }
 
-/// Fetches a block from the other replicas. `open` checks its envelope, which has at most `max_body` bytes. `own` is a fragment that the
+/// Fetches a block from the other replicas. `open` checks its envelope. `own` is a fragment that the
 /// caller already has.
 pub async fn block<T, E: Display>(
     cluster: &Arc<Cluster>,
     block: Hash,
-    max_body: usize,
+    length: impl Into<Length>,
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
 ) -> Result<GoodReply<T>, FanoutError> {
@@ -71,7 +91,7 @@ pub async fn block<T, E: Display>(
         }
         Ok(None)
     };
-    gather(cluster, place_of_block(&block), GetBlock { block }, max_body, check).await
+    gather(cluster, place_of_block(&block), GetBlock { block }, length.into(), check).await
 }
 
 fn corrupt(error: impl Display) -> RpcError {
@@ -83,53 +103,74 @@ async fn gather<M: Message, T>(
     cluster: &Arc<Cluster>,
     place: Hash,
     message: M,
-    max_body: usize,
+    length: Length,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
 ) -> Result<GoodReply<T>, FanoutError> {
-    let (message, began) = (Arc::new(message), cluster.env().now());
+    let (message, began, mut received) = (Arc::new(message), Instant::now(), 0);
+    let in_flight = distance::admit(cluster, &place, Download, length.expected).await;
+    let mut check = |reply: &M::Reply, body: Bytes| {
+        received += body.len();
+        check(reply, body)
+    };
+    let found = loop {
+        match ask_replicas(cluster, place, &message, length, &mut check).await {
+            Err(error) if has_reconnected(cluster, &error, began).await => {}
+            found => break found?,
+        }
+    };
+    if let Some(in_flight) = in_flight {
+        in_flight.delivered(received);
+    }
+    Ok(found)
+}
+
+async fn ask_replicas<M: Message, T>(
+    cluster: &Arc<Cluster>,
+    place: Hash,
+    message: &Arc<M>,
+    length: Length,
+    check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
+) -> Result<GoodReply<T>, FanoutError> {
     for tries in 1..=MAX_EPOCH_RETRIES {
         let layout = cluster.layout();
         let mut waiting = candidates(cluster, &layout, place).ok_or(FanoutError::NoLayout)?;
         waiting.retain(|node| *node != cluster.pool().local_id());
-        let mut calls: FuturesUnordered<BoxFuture<'static, Collected<M::Reply>>> = FuturesUnordered::new();
-        let (mut asked, mut bad, mut errors) = (Vec::new(), Vec::new(), Vec::<(NodeId, RpcError)>::new());
-        let (mut moves, mut least_wait) = (Moves::default(), Duration::ZERO);
-        let call = |node| collect(start(cluster, layout.epoch, node, &message, None), max_body);
+        let mut calls = FuturesUnordered::new();
+        let (mut asked, mut bad, mut errors) = (Vec::<Asked>::new(), Vec::new(), Vec::new());
+        let (mut moves, mut needs_another) = (Moves::default(), true);
         loop {
-            if calls.is_empty() {
-                let Some(node) = waiting.pop() else { break };
-                asked.push(node);
-                calls.push(call(node));
+            if (std::mem::take(&mut needs_another) || calls.is_empty())
+                && let Some(node) = take_best(cluster, &layout, &place, &mut waiting, length.expected)
+            {
+                let request = Asked { node, at: Instant::now(), answered: Arc::default() };
+                calls.push(collect(
+                    cluster,
+                    &request,
+                    start(cluster, layout.epoch, node, message, None),
+                    length,
+                ));
+                asked.push(request);
             }
-            let hedge_delay = hedge_delay(cluster, &asked, M::CLASS).max(least_wait);
             // Biased, so that a ready result wins over the timer. The timer cannot starve, because any result ends the wait.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
-                () = until_overdue(cluster, asked.last().copied(), began, hedge_delay), if !waiting.is_empty() => {
-                    if let Some(node) = waiting.pop() {
-                        let is_silent = |node: &&NodeId| errors.iter().all(|(other, _)| other != *node);
-                        asked.iter().filter(is_silent).for_each(|node| cluster.suspect(*node));
-                        asked.push(node);
-                        calls.push(call(node));
+                () = until_overdue(cluster, &asked, length.expected), if !waiting.is_empty() => {
+                    for request in &asked {
+                        cluster.suspect(request.node);
                     }
+                    needs_another = true;
                     continue;
                 }
             };
-            let Some((node, result)) = next else { continue };
-            if result.as_ref().is_ok_and(|(_, body)| !body.is_empty()) {
-                cluster.pool().block_arrived(node, began);
-            }
+            let Some((node, result)) = next else { break };
+            asked.retain(|request| request.node != node);
             match result.and_then(|(reply, body)| check(&reply, body)) {
                 Ok(Some(value)) => return Ok(GoodReply { value, bad }),
                 Ok(None) => {
                     errors.push((node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT)));
-                    least_wait = FRAGMENT_HEDGE;
                     spread(cluster, &place, &mut waiting);
                     // A slow node that was asked earlier must not be the only hope for the second fragment.
-                    if let Some(node) = waiting.pop() {
-                        asked.push(node);
-                        calls.push(call(node));
-                    }
+                    needs_another = asked.iter().all(|request| request.answered.last().is_none());
                 }
                 Err(error) => {
                     moves.note(cluster, node, &error).await;
@@ -150,6 +191,25 @@ async fn gather<M: Message, T>(
     Err(FanoutError::LayoutMoving)
 }
 
+/// Takes the last of `waiting`, unless a node that is as likely to have the block has a shorter queue.
+fn take_best(
+    cluster: &Cluster,
+    layout: &ActiveLayout,
+    place: &Hash,
+    waiting: &mut Vec<NodeId>,
+    bytes: usize,
+) -> Option<NodeId> {
+    let delay = |node: &NodeId| queue_delay(cluster, *node, Download, bytes);
+    if !delay(waiting.last()?).is_zero() {
+        let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
+        waiting.sort_by_cached_key(|node| {
+            let is_doubtful = !readers.contains(node) || layout.read_layout().is_witness(*node);
+            std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, delay(node)))
+        });
+    }
+    waiting.pop()
+}
+
 /// Whether `error` shows that `node` has a bad copy, or lacks one that it should have.
 fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcError) -> bool {
     let may_lack = layout.minimum_share(node, layout.partition_of(place)) == Share::Nothing
@@ -157,16 +217,36 @@ fn needs_repair(layout: &ActiveLayout, place: &Hash, node: NodeId, error: &RpcEr
     error.is_bad_copy() && !may_lack
 }
 
-/// Completes when `delay` has passed since the call, and since `node` last delivered a block that was requested no later than `requested`.
-/// Later requests do not count, so a block that hangs on one disk is hedged while the node's other disks deliver.
-async fn until_overdue(cluster: &Cluster, node: Option<NodeId>, requested: Duration, delay: Duration) {
-    let (mut wait, mut seen) = (delay, None);
-    while !wait.is_zero() {
-        tokio::time::sleep(wait).await;
-        let arrival = node.and_then(|node| cluster.pool().last_arrival(node, requested));
-        let Some(at) = arrival.filter(|at| Some(*at) != seen) else { return };
-        seen = arrival;
-        wait = (at + delay).saturating_sub(cluster.env().now());
+/// A call that has not ended.
+struct Asked {
+    node: NodeId,
+    at: Instant,
+    /// When the head of its answer came.
+    answered: Arc<Progress>,
+}
+
+impl Asked {
+    /// Until the head comes, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
+    /// for the socket's queue, which the stall timeout covers.
+    fn overdue_at(&self, cluster: &Cluster, bytes: usize) -> Instant {
+        let pool = cluster.pool();
+        let meter = pool.meter(self.node);
+        let timeout = stall_timeout(cluster, self.node, Download, bytes);
+        if let Some(answered) = self.answered.last() {
+            return meter.progress.last().unwrap_or(answered) + timeout.max(PAUSE_TIMEOUT);
+        }
+        let is_unmeasured = meter.backlog(Download).time_for(bytes).is_none();
+        let progress = meter.progress.last().filter(|_| is_unmeasured && pool.flow().is_remote(self.node));
+        progress.map_or(self.at, |at| at.clamp(self.at, self.at + CALL_DEADLINE)) + timeout
+    }
+}
+
+/// Completes when all calls are overdue.
+async fn until_overdue(cluster: &Cluster, asked: &[Asked], bytes: usize) {
+    while let Some(at) = asked.iter().map(|request| request.overdue_at(cluster, bytes)).max()
+        && at > Instant::now()
+    {
+        tokio::time::sleep_until(at).await;
     }
 }
 
@@ -177,15 +257,26 @@ fn spread(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
 
 type Collected<R> = (NodeId, Result<(R, Bytes), RpcError>);
 
-/// Awaits a call and then its reply's whole body.
-fn collect<R: Send + 'static>(call: Call<R>, max_body: usize) -> BoxFuture<'static, Collected<R>> {
+/// Awaits a call and then its reply's whole body, and counts it in the node's backlog meanwhile.
+fn collect<R: Send + 'static>(
+    cluster: &Cluster,
+    request: &Asked,
+    call: Call<R>,
+    length: Length,
+) -> BoxFuture<'static, Collected<R>> {
+    let (meter, answered) = (cluster.pool().meter(request.node), request.answered.clone());
+    let queued = meter.backlog(Download).add(length.expected);
     Box::pin(async move {
         let (node, result) = call.await;
-        let result = match result {
-            Ok((reply, body)) => body.collect(max_body).await.map(|b| (reply, b)).map_err(RpcError::from),
-            Err(error) => Err(error),
+        let receive = async {
+            let (reply, body) = result?;
+            answered.note();
+            let body = while_moving(CALL_DEADLINE, || meter.progress.last(), body.collect(length.max)).await;
+            let body = body.ok_or(RpcError::Timeout)??;
+            queued.arrived(body.len());
+            Ok((reply, body))
         };
-        (node, result)
+        (node, receive.await)
     })
 }
 

@@ -156,6 +156,11 @@ impl Decoder {
         (&mut self.buffer).limit(missing)
     }
 
+    /// Whether part of a frame has arrived.
+    pub fn is_mid_frame(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     fn peek_length(&self) -> Option<u32> {
         self.buffer.first_chunk::<4>().map(|bytes| u32::from_be_bytes(*bytes))
     }

@@ -44,6 +44,16 @@ impl GreetError {
         matches!(self, Self::PeerRefused { .. } | Self::WeRefused { .. })
     }
 
+    /// Whether nothing answered at all, as when a site's internet connection is down. A host whose node has stopped refuses the connection.
+    pub(crate) fn is_outage(&self) -> bool {
+        match self {
+            Self::Connect(error) => error.kind() != io::ErrorKind::ConnectionRefused,
+            Self::Timeout(_) | Self::NoBridge => true,
+            Self::NoRoute { direct, .. } => direct.is_outage() || matches!(**direct, Self::NoAddress),
+            _ => false,
+        }
+    }
+
     /// As the outcome of a call that waited for the connection.
     pub(crate) fn to_rpc(&self) -> RpcError {
         match self {

@@ -21,7 +21,7 @@ pub struct Incoming {
     pub method: u16,
     pub head: Bytes,
     pub body: Body,
-    /// Time left; the handler's future is dropped when it has passed.
+    /// Time left, for a block from its last byte on. The handler's future is dropped when it has passed.
     pub deadline: Duration,
     pub trace: Option<TraceContext>,
 }

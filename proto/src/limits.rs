@@ -57,7 +57,7 @@ pub struct Limits {
     pub max_connections: usize,
     /// Connections that a node carries for others; 0 turns its bridge off. Each holds up to 256 KiB.
     pub max_bridged: usize,
-    /// How often a quiet connection is probed, and the silence after which it is dead.
+    /// The unit of the times between pings, and the least silence after which a connection is dead (`liveness`).
     pub ping_interval: Duration,
     pub dead_after: Duration,
     /// A call on a connection that was quiet for this long sends a ping along, so that silence shows

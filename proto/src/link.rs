@@ -6,10 +6,12 @@
 
 use crate::body::{Body, BodyError};
 use crate::conn::{Conn, End, Settings, Violation};
+use crate::flow::progress::Progress;
 use crate::frame::{Decoder, Follows, Frame, FrameError, Outbox};
 use crate::greet::Greeted;
 use crate::hello::Kind;
 use crate::limits::{LOCAL_DATA_FRAME, Limits, MAX_DATA_FRAME, MAX_HEAD};
+use crate::liveness::{self, Activity, Verdict};
 use crate::secure::Way;
 use crate::stats::PeerMeter;
 use bytes::Bytes;
@@ -39,6 +41,8 @@ const SLICES: usize = 32;
 const READS: usize = 8;
 /// Rounds of work before a connection's task lets others have the thread.
 pub(crate) const TURNS: usize = 4;
+/// While a long frame or body arrives, its sender is told so at this interval. Its own pings wait behind those bytes.
+const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for the last words when a connection closes.
 const FAREWELL: Duration = Duration::from_secs(1);
 
@@ -103,8 +107,11 @@ pub(crate) struct Link {
     pub(crate) env: Env,
     pub(crate) conn: Conn,
     pub(crate) meter: Option<Arc<PeerMeter>>,
+    /// Noted only on a bulk connection.
+    pub(crate) progress: Arc<Progress>,
     limits: Arc<Limits>,
-    kind: Kind,
+    end: End,
+    pub(crate) kind: Kind,
     stream: BoxStream,
     decoder: Decoder,
     outbox: Outbox,
@@ -117,6 +124,10 @@ pub(crate) struct Link {
     failed: Vec<(u32, BodyError)>,
     last_heard: Duration,
     last_ping: Duration,
+    /// When the first ping since `last_heard` was sent.
+    unanswered_since: Option<Duration>,
+    /// When the frame or body that is arriving began, or was last acknowledged.
+    arriving_since: Option<Duration>,
     /// Number and time of the ping that is not answered yet.
     ping: Option<(u64, Duration)>,
     pings: u64,
@@ -149,7 +160,9 @@ impl Link {
         let timer = Box::pin(tokio::time::sleep(limits.ping_interval));
         Self {
             conn: Conn::new(end, settings),
+            progress: meter.as_ref().map(|meter| meter.progress.clone()).unwrap_or_default(),
             meter,
+            end,
             kind: agreed.kind,
             stream,
             decoder: Decoder::new(limits.max_head.min(MAX_HEAD), max_data),
@@ -161,6 +174,8 @@ impl Link {
             failed: Vec::new(),
             last_heard: now,
             last_ping: now,
+            unanswered_since: None,
+            arriving_since: None,
             ping: None,
             pings: 0,
             timer,
@@ -216,7 +231,25 @@ impl Link {
         if let Some(meter) = &self.meter {
             meter.heard(self.last_heard);
         }
+        self.unanswered_since = None;
+        self.note_progress(frames);
         Poll::Ready(Ok(()))
+    }
+
+    fn note_progress(&mut self, frames: &[Frame]) {
+        let is_ping = |frame: &Frame| matches!(frame, Frame::Ping(_) | Frame::Pong(_));
+        let is_mid_frame = self.decoder.is_mid_frame();
+        if self.kind == Kind::Bulk && (is_mid_frame || !frames.iter().all(is_ping)) {
+            self.progress.note();
+        }
+        if !is_mid_frame && !matches!(frames.last(), Some(Frame::Data { .. })) {
+            self.arriving_since = None;
+        } else if self.last_heard
+            >= *self.arriving_since.get_or_insert(self.last_heard) + ACKNOWLEDGE_INTERVAL
+        {
+            self.arriving_since = Some(self.last_heard);
+            self.conn.acknowledge();
+        }
     }
 
     /// A pong came: the round trip is known.
@@ -225,16 +258,20 @@ impl Link {
             && expected == number
         {
             self.ping = None;
-            if let Some(meter) = &self.meter {
+            // On a bulk connection, pings wait behind blocks.
+            if let Some(meter) = self.meter.as_ref().filter(|_| self.kind == Kind::Small) {
                 meter.round_trip(self.env.now().saturating_sub(sent));
             }
         }
     }
 
-    /// A call goes out: if the line has been quiet, find out at once whether it is alive.
+    /// A call goes out. A ping goes with it if the connection has been quiet, to find out at once whether it is alive, and otherwise now
+    /// and then, to measure the round trip.
     pub(crate) fn probe(&mut self) {
         let now = self.env.now();
-        if self.ping.is_none() && now.saturating_sub(self.last_heard) > self.limits.probe_after {
+        let is_due = now.saturating_sub(self.last_heard) > self.limits.probe_after
+            || now.saturating_sub(self.last_ping) >= self.limits.ping_interval;
+        if self.ping.is_none() && is_due {
             self.send_ping(now);
         }
     }
@@ -243,6 +280,7 @@ impl Link {
         self.pings += 1;
         self.conn.ping(self.pings);
         self.last_ping = now;
+        self.unanswered_since.get_or_insert(now);
         if self.ping.is_none() {
             self.ping = Some((self.pings, now));
             if let Some(meter) = &self.meter {
@@ -256,12 +294,18 @@ impl Link {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = self.env.now();
             let silence = now.saturating_sub(self.last_heard);
-            if silence >= self.limits.dead_after {
-                return Err(LinkError::Silent(silence));
-            }
-            if now.saturating_sub(self.last_ping) >= self.limits.ping_interval {
-                // The oldest unanswered ping stays the one that is measured.
-                self.send_ping(now);
+            let activity = match self.kind {
+                Kind::Small => Activity::Small,
+                Kind::Bulk if self.conn.streams() > 0 => Activity::Bulk,
+                Kind::Bulk => Activity::IdleBulk,
+            };
+            let unanswered = self.unanswered_since.map(|since| now.saturating_sub(since));
+            match liveness::check(&self.limits, self.end, activity, silence, unanswered) {
+                Verdict::Dead => return Err(LinkError::Silent(silence)),
+                Verdict::Ping => self.send_ping(now),
+                // A new connection measures its round trip without waiting for a call.
+                Verdict::Alive if self.pings == 0 && self.meter.is_some() => self.send_ping(now),
+                Verdict::Alive => {}
             }
             // Often enough that neither a ping nor a death is late by more than a third.
             let step = (self.limits.ping_interval / 3).max(Duration::from_millis(1));

@@ -3,13 +3,15 @@
 //! A home's uplink carries every copy of what is uploaded there. Here the nodes that make up a write quorum get a block
 //! straight from the sender, as always, and one of them, in another zone, passes it on to the remaining nodes behind its
 //! answer. So nothing changes in what an answer means: each node of a quorum has said itself that the block is durable
-//! there. What is passed on is what nobody waits for otherwise either, within the same deadline; if it fails, the node
+//! there. What is passed on is what nobody waits for otherwise either, if it fails, the node
 //! fetches its copy later, as it does when it was down.
 //!
-//! Whatever goes wrong or takes unusually long (a node that fails, is silent, or knows no relaying yet) has the remaining
-//! nodes sent their copies directly; and without a quorum in the end, or while the layout changes, the ordinary
-//! [`fanout::write_bounded`] decides. A node that was waited for in vain is chosen last for a while: a thin line that is idle has
-//! round trips like any other, and small calls get through it.
+//! The block first waits for room in the link's window, and then goes through the site with the shortest queue, so that the uplinks of all
+//! other sites share the relaying. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
+//!
+//! If a node fails, stalls, or knows no relaying yet, the remaining nodes are sent their copies directly. Without a quorum in the end, or
+//! while the layout changes, the ordinary [`fanout::write_bounded`] decides. A node that was waited for in vain is chosen last for a while: a
+//! thin link that is idle has round trips like any other, and small calls get through it.
 //!
 //! A node that is to keep nothing of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
 //! is overdue.
@@ -17,19 +19,22 @@
 use crate::body::Body;
 use crate::calls::start_all;
 use crate::cluster::{Cluster, NEAR};
+use crate::distance::{self, queue_delay, stall_timeout};
 use crate::error::{RemoteCode, RpcError};
 use crate::fanout::{self, FanoutError, Verdict};
 use crate::fetch;
+use crate::flow::Direction::Upload;
+use crate::flow::window::InFlight;
 use crate::late::LateCalls;
 use crate::message::block::{PassBlock, PutBlock, ReferBlocks};
 use crate::message::table::RowBytes;
-use crate::stats::PeerMeter;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::{BlockRefRow, place_of_block};
@@ -43,9 +48,12 @@ use tokio::time::Instant;
 
 /// `auto`: less is not worth a plan, in bytes.
 const MIN_PLANNED_BYTES: usize = 64 << 10;
-/// How long the nodes of the quorum may take before the others get the block directly: twice what is usual, in these
-/// bounds. What takes long on a thin line must not be sent once more over it.
-const RELAY_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+/// `auto`: a single block is relayed if the link needs longer than this for it.
+const SLOW_BLOCK: Duration = Duration::from_millis(100);
+/// The least time that the nodes of the quorum get before the others are sent the block directly.
+const MIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that still moves is given up after this many times what another site needs for all blocks in flight.
+const SLOWNESS: u32 = 4;
 /// The least time that the other nodes get before a standby is sent the block. Its space is scarce.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that took longer is chosen last.
@@ -58,8 +66,6 @@ pub struct Relay {
     late: Arc<LateCalls>,
     /// Bytes of the blocks that are being put.
     under_way: AtomicUsize,
-    /// How long blocks take to a quorum, for each MiB that is on its way: they share the line.
-    usual: PeerMeter,
     /// When nodes were last waited for in vain.
     overdue: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -77,6 +83,21 @@ struct Plan {
 /// A node's answer: whether it passes the block on.
 type Call = BoxFuture<'static, (NodeId, Result<bool, RpcError>)>;
 
+/// A block's room in the link's window, if it needs any.
+pub struct Admission<'a> {
+    began: Instant,
+    in_flight: Option<InFlight<'a>>,
+}
+
+impl Admission<'_> {
+    /// The block has been stored.
+    pub fn delivered(self, bytes: usize) {
+        if let Some(in_flight) = self.in_flight {
+            in_flight.delivered(bytes);
+        }
+    }
+}
+
 struct UnderWay<'a>(&'a AtomicUsize, usize);
 
 impl Drop for UnderWay<'_> {
@@ -88,14 +109,7 @@ impl Drop for UnderWay<'_> {
 impl Relay {
     /// `late` bounds what copies hold that nobody waits for.
     pub fn new(cluster: Arc<Cluster>, when: BlockRelay, late: Arc<LateCalls>) -> Self {
-        Self {
-            cluster,
-            when,
-            late,
-            under_way: AtomicUsize::new(0),
-            usual: PeerMeter::default(),
-            overdue: Mutex::default(),
-        }
+        Self { cluster, when, late, under_way: AtomicUsize::new(0), overdue: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -104,24 +118,46 @@ impl Relay {
 
     /// Stores a block with its reference on a write quorum. The envelope may live on behind the answer. `put.reader` is set here.
     pub async fn put(&self, put: PutBlock, envelope: Bytes) -> Result<(), FanoutError<()>> {
+        let admission = self.admit(&put.block, envelope.len()).await;
+        self.put_admitted(admission, put, envelope).await
+    }
+
+    /// Waits until the link has room for a block.
+    pub async fn admit(&self, block: &Hash, bytes: usize) -> Admission<'_> {
+        let began = Instant::now();
+        Admission {
+            began,
+            in_flight: distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await,
+        }
+    }
+
+    pub(crate) async fn put_admitted(
+        &self,
+        admission: Admission<'_>,
+        put: PutBlock,
+        envelope: Bytes,
+    ) -> Result<(), FanoutError<()>> {
         let bytes = envelope.len();
         self.under_way.fetch_add(bytes, Ordering::Relaxed);
         let _counted = UnderWay(&self.under_way, bytes);
         let place = place_of_block(&put.block);
         let put = PutBlock { reader: fetch::first_asked(&self.cluster, place), ..put };
-        if let Some(plan) = self.plan(&put, bytes)
-            && self.carry_out(plan, &put, &envelope).await
-        {
-            return Ok(());
+        loop {
+            if let Some(plan) = self.plan(&put, bytes)
+                && self.carry_out(plan, &put, &envelope).await
+            {
+                break;
+            }
+            let (accept, late) = (|(): &()| Verdict::Accept, Some((&self.late, &put.reference)));
+            match fanout::write_bounded(&self.cluster, place, put.clone(), envelope.clone(), accept, late)
+                .await
+            {
+                Ok(_) => break,
+                Err(error) if fanout::has_reconnected(&self.cluster, &error, admission.began).await => {}
+                Err(error) => return Err(error),
+            }
         }
-        let (accept, reference) = (|(): &()| Verdict::Accept, put.reference.clone());
-        let late = Some((&self.late, &reference));
-        let began = Instant::now();
-        fanout::write_bounded(&self.cluster, place, put, envelope, accept, late).await?;
-        if bytes >= MIN_PLANNED_BYTES {
-            // All were asked: this tells what the quickest need.
-            self.took(began.elapsed());
-        }
+        admission.delivered(bytes);
         Ok(())
     }
 
@@ -154,13 +190,20 @@ impl Relay {
             BlockRelay::Always => true,
             BlockRelay::Auto => false,
         };
-        // One block alone does not fill a line, and two remote nodes of which the quicker counts answer sooner than one.
-        if !always && (bytes < MIN_PLANNED_BYTES || self.under_way.load(Ordering::Relaxed) <= bytes) {
+        let flow = self.cluster.pool().flow();
+        let is_thin =
+            flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_BLOCK);
+        // One block alone does not fill a fast link, and two remote nodes of which the quicker counts answer sooner than one.
+        let is_alone = self.under_way.load(Ordering::Relaxed) <= bytes;
+        if !always && (bytes < MIN_PLANNED_BYTES || is_alone && !is_thin) {
             return None;
         }
         let mut direct = set.to_vec();
         self.cluster.order(&mut direct);
-        direct.sort_by_cached_key(|node| (self.cluster.preference(*node).down, self.overdue_at(*node)));
+        direct.sort_by_cached_key(|node| {
+            let delay = queue_delay(&self.cluster, *node, Upload, bytes);
+            (self.cluster.preference(*node).down, self.overdue_at(*node), delay)
+        });
         let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
         let standings: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
         if others.is_empty() || standings.iter().any(|preference| preference.down) {
@@ -168,7 +211,9 @@ impl Relay {
         }
         // A node that is reached through a bridge would pass the block on through it as well, over the bridge's uplink.
         let far = standings.iter().zip(&direct).position(|(s, node)| {
-            s.elsewhere && (always || s.round_trip >= NEAR) && self.cluster.pool().bridge_to(*node).is_none()
+            s.elsewhere
+                && (always || is_thin || s.round_trip >= NEAR)
+                && self.cluster.pool().bridge_to(*node).is_none()
         })?;
         Some(Plan { epoch, passer: Some(direct[far]), direct, others })
     }
@@ -177,18 +222,19 @@ impl Relay {
         self.overdue.lock().get(&node).copied().filter(|at| at.elapsed() < OVERDUE_FOR)
     }
 
-    /// MiB on their way.
-    fn sharing(&self) -> f64 {
-        self.under_way.load(Ordering::Relaxed).max(MIN_PLANNED_BYTES) as f64 / f64::from(1 << 20)
+    /// Whether `node` has stalled with a block of `bytes` that it was sent at `began`.
+    fn has_stalled(&self, node: NodeId, bytes: usize, began: Instant) -> bool {
+        let moved_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
+        moved_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
     }
 
-    fn took(&self, time: Duration) {
-        self.usual.call_took(time.div_f64(self.sharing()), self.cluster.env().now());
-    }
-
-    fn relay_timeout(&self) -> Duration {
-        let (least, most) = RELAY_TIMEOUT_BOUNDS;
-        self.usual.stats().p95.map_or(most, |usual| usual.mul_f64(2.0 * self.sharing()).clamp(least, most))
+    /// Whether a site has shown since `began` that it needs a fraction of that time for `bytes`. Then this link is not the bottleneck.
+    fn is_outrun(&self, nodes: &[NodeId], bytes: usize, began: Instant) -> bool {
+        let pool = self.cluster.pool();
+        let sites = nodes.iter().filter(|node| pool.flow().is_remote(**node));
+        let quickest =
+            sites.filter_map(|node| pool.meter(*node).backlog(Upload).time_since(began, bytes)).min();
+        quickest.is_some_and(|time| began.elapsed() > time * SLOWNESS) && !pool.flow().is_saturated()
     }
 
     /// Whether a write quorum has the block.
@@ -205,17 +251,18 @@ impl Relay {
         };
         let mut calls: FuturesUnordered<Call> = direct.iter().map(first).collect();
         let (mut wanted, mut passed) = (direct.len(), false);
+        let (all, sharing) = ([&direct[..], &others[..]].concat(), self.under_way.load(Ordering::Relaxed));
         let mut silent = direct;
-        let timeout =
-            || self.relay_timeout().max(if passer.is_none() { STANDBY_TIMEOUT } else { Duration::ZERO });
+        let mut check_at = began + if passer.is_none() { STANDBY_TIMEOUT } else { MIN_TIMEOUT };
         while wanted > 0 {
-            // What is usual may become known meanwhile.
-            let left = timeout().saturating_sub(began.elapsed()).min(RELAY_TIMEOUT_BOUNDS.0);
             // Biased: an answer that is there beats the timer; the timer can't starve, since each call ends once.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
-                () = tokio::time::sleep(left), if !others.is_empty() => {
-                    if timeout() > began.elapsed() {
+                () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
+                    check_at = Instant::now() + MIN_TIMEOUT;
+                    let is_overdue = silent.iter().any(|node| self.has_stalled(*node, envelope.len(), began))
+                        || self.is_outrun(&all, sharing.max(self.under_way.load(Ordering::Relaxed)), began);
+                    if !is_overdue {
                         continue;
                     }
                     for node in &silent {
@@ -248,12 +295,18 @@ impl Relay {
                 }
             }
         }
-        self.took(began.elapsed());
-        if passer.is_none() {
-            self.send_reference(epoch, others, &put.reference);
-        } else if !passed {
-            silent.extend(&others);
-            calls.extend(others.drain(..).map(send));
+        match passer {
+            Some(_) if passed || others.is_empty() => {}
+            // Clients go first. The others fetch the block as a repair.
+            Some(passer) if self.cluster.pool().flow().is_saturated() => {
+                self.overdue.lock().insert(passer, Instant::now());
+                self.send_reference(epoch, others, &put.reference);
+            }
+            Some(_) => {
+                silent.extend(&others);
+                calls.extend(others.drain(..).map(send));
+            }
+            None => self.send_reference(epoch, others, &put.reference),
         }
         if !calls.is_empty() {
             let (cluster, reference) = (self.cluster.clone(), Some(put.reference.clone()));
@@ -263,11 +316,11 @@ impl Relay {
         true
     }
 
-    /// Sends standbys the reference in the background. One that misses it gets it by table sync.
-    fn send_reference(&self, epoch: u64, standbys: Vec<NodeId>, reference: &RowBytes) {
+    /// Sends nodes the reference in the background. One that misses it gets it by table sync.
+    fn send_reference(&self, epoch: u64, nodes: Vec<NodeId>, reference: &RowBytes) {
         let refer = Arc::new(ReferBlocks { references: vec![reference.clone()] });
-        let calls = start_all(&self.cluster, epoch, &standbys, &refer, &Bytes::new());
-        fanout::finish_in_background(&self.cluster, calls, standbys, 0, None);
+        let calls = start_all(&self.cluster, epoch, &nodes, &refer, &Bytes::new());
+        fanout::finish_in_background(&self.cluster, calls, nodes, 0, None);
     }
 
     fn send(&self, epoch: u64, node: NodeId, put: PutBlock, envelope: Bytes) -> Call {

@@ -9,9 +9,11 @@ use crate::answerer;
 use crate::body::Command;
 use crate::connections::Shared;
 use crate::error::Refusal;
+use crate::flow::Direction;
+use crate::flow::paced::Traffic;
 use crate::gate::Gate;
 use crate::greet::{self, GreetError};
-use crate::hello::{Kind, Member};
+use crate::hello::{Agreed, Kind, Member};
 use crate::join::{self, JOIN_TIMEOUT};
 use crate::limits::Limits;
 use crate::preamble::{self, Purpose};
@@ -96,7 +98,7 @@ impl Drop for Listed {
 }
 
 async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
-    let Accepted { stream, from, is_bulk } = accepted;
+    let Accepted { stream, from, socket } = accepted;
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
     let failed = |reason: &dyn std::fmt::Display| {
         if let Some(others) = shared.greetings.failed(shared.env.now()) {
@@ -109,8 +111,8 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let stream = match tokio::time::timeout(shared.limits.hello_timeout, preamble::read(stream)).await {
         Ok(Ok((Purpose::Calls, stream))) => stream,
         Ok(Ok((Purpose::Bridge(ticket), stream))) => {
-            let accepted = Accepted { stream, from: from.clone(), is_bulk };
-            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted)) {
+            let accepted = Accepted { stream, from: from.clone(), socket };
+            if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted, way)) {
                 failed(&"its bridge ticket is unknown or has expired");
             }
             return;
@@ -132,7 +134,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
     let greeted =
         greet::accepted((stream, way), &*shared.secure, &shared.member, &shared.limits, &mut admit).await;
     drop(greeting);
-    let greeted = match greeted {
+    let mut greeted = match greeted {
         Ok(greeted) => greeted,
         // Normal where homes use the same private addresses. The peer reports it if no other route works.
         Err(error @ GreetError::Secure(SecureError::NotExpected)) => {
@@ -141,9 +143,14 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, way: Way) {
         Err(error) => return failed(&error),
     };
     if greeted.agreed.kind == Kind::Bulk {
-        is_bulk();
+        socket.tune_for_bulk();
     }
     let peer = greeted.peer;
+    if let Some(bridge) = shared.handler.bridge().filter(|_| way == Way::Network) {
+        let Agreed { kind, role: caller, .. } = greeted.agreed;
+        let traffic = Traffic { hop: peer, kind, caller, answers: Direction::Upload };
+        greeted.stream = bridge.flow().pace(greeted.stream, socket, traffic);
+    }
     tracing::debug!(%peer, from, kind = ?greeted.agreed.kind, "peer connected");
     let (commands, inbox) = mpsc::unbounded_channel();
     shared.enlist(number, commands.clone());

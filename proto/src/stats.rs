@@ -1,14 +1,16 @@
 //! How a peer has been doing: round trip, latency of calls, and when it was last heard. Pure but for the
 //! lock around a few numbers, held for some instructions.
 
+use crate::flow::Direction;
+use crate::flow::backlog::Backlog;
+use crate::flow::progress::Progress;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Pings over which the shortest round trip is kept: those of one to three minutes.
+/// Pings over which the shortest round trip is kept: those of the last minutes.
 const MIN_RTT_SAMPLES: usize = 64;
-/// Arrivals of blocks that are remembered.
-const MAX_ARRIVALS: usize = 256;
 
 /// A peer's standing at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -38,17 +40,20 @@ struct Numbers {
     mean: f64,
     deviation: f64,
     round_trips: VecDeque<Duration>,
-    /// When blocks were requested and when they arrived. Both ascend: an arrival replaces those that were requested no earlier.
-    arrivals: VecDeque<(Duration, Duration)>,
 }
 
 /// Collects a peer's numbers.
 #[derive(Debug, Default)]
-pub(crate) struct PeerMeter(Mutex<Numbers>);
+pub(crate) struct PeerMeter {
+    numbers: Mutex<Numbers>,
+    /// Of the bulk connection.
+    pub(crate) progress: Arc<Progress>,
+    backlogs: [Arc<Backlog>; 2],
+}
 
 impl PeerMeter {
     pub(crate) fn link_up(&self, now: Duration) {
-        let mut numbers = self.0.lock();
+        let mut numbers = self.numbers.lock();
         numbers.links += 1;
         numbers.stats.connected = true;
         numbers.stats.last_heard = Some(now);
@@ -56,28 +61,28 @@ impl PeerMeter {
     }
 
     pub(crate) fn link_down(&self) {
-        let mut numbers = self.0.lock();
+        let mut numbers = self.numbers.lock();
         numbers.links = numbers.links.saturating_sub(1);
         numbers.stats.connected = numbers.links > 0;
         numbers.stats.silent_since = None;
     }
 
     pub(crate) fn heard(&self, now: Duration) {
-        let mut numbers = self.0.lock();
+        let mut numbers = self.numbers.lock();
         numbers.stats.last_heard = Some(now);
         numbers.stats.silent_since = None;
     }
 
     pub(crate) fn awaiting(&self, now: Duration) {
-        self.0.lock().stats.silent_since.get_or_insert(now);
+        self.numbers.lock().stats.silent_since.get_or_insert(now);
     }
 
     pub(crate) fn lies_beside(&self, beside: bool) {
-        self.0.lock().stats.beside = beside;
+        self.numbers.lock().stats.beside = beside;
     }
 
     pub(crate) fn round_trip(&self, sample: Duration) {
-        let mut numbers = self.0.lock();
+        let mut numbers = self.numbers.lock();
         numbers.stats.srtt = Some(match numbers.stats.srtt {
             None => sample,
             Some(srtt) => (srtt * 7 + sample) / 8,
@@ -89,25 +94,14 @@ impl PeerMeter {
         numbers.stats.min_rtt = numbers.round_trips.iter().min().copied();
     }
 
-    pub(crate) fn block_arrived(&self, requested: Duration, now: Duration) {
-        let mut numbers = self.0.lock();
-        let earlier = numbers.arrivals.partition_point(|arrival| arrival.0 < requested);
-        numbers.arrivals.truncate(earlier);
-        if earlier == MAX_ARRIVALS {
-            numbers.arrivals.pop_front();
-        }
-        numbers.arrivals.push_back((requested, now));
-    }
-
-    /// When a block last arrived that was requested no later than `requested`.
-    pub(crate) fn last_arrival(&self, requested: Duration) -> Option<Duration> {
-        self.0.lock().arrivals.iter().rfind(|arrival| arrival.0 <= requested).map(|arrival| arrival.1)
+    pub(crate) fn backlog(&self, direction: Direction) -> &Arc<Backlog> {
+        &self.backlogs[direction as usize]
     }
 
     /// Mean and mean deviation are smoothed; mean + 2.5 deviations is close to the 95th percentile for
     /// the shapes that latencies have (normal: 2.06, exponential: 2.7).
     pub(crate) fn call_took(&self, sample: Duration, now: Duration) {
-        let mut numbers = self.0.lock();
+        let mut numbers = self.numbers.lock();
         numbers.stats.last_answer = Some(now);
         let sample = sample.as_secs_f64();
         if numbers.stats.p95.is_none() {
@@ -123,7 +117,7 @@ impl PeerMeter {
     }
 
     pub(crate) fn stats(&self) -> PeerStats {
-        self.0.lock().stats
+        self.numbers.lock().stats
     }
 }
 
@@ -152,16 +146,6 @@ mod tests {
         assert_eq!(meter.stats().min_rtt, Some(ms(20)));
         meter.round_trip(ms(95));
         assert_eq!(meter.stats().min_rtt, Some(ms(90)));
-    }
-
-    #[test]
-    fn only_blocks_that_were_requested_earlier_show_that_a_queue_moves() {
-        let (meter, at) = (PeerMeter::default(), Duration::from_secs);
-        meter.block_arrived(at(2), at(10));
-        meter.block_arrived(at(4), at(11));
-        assert_eq!([1, 3, 4].map(|n| meter.last_arrival(at(n))), [None, Some(at(10)), Some(at(11))]);
-        meter.block_arrived(at(1), at(12));
-        assert_eq!([1, 3, 4].map(|n| meter.last_arrival(at(n))), [Some(at(12)); 3]);
     }
 
     #[test]

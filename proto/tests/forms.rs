@@ -2,7 +2,7 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, feed, k2v, membership, operate, reseal, sync, table,
+    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, reseal, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -44,6 +44,7 @@ fn messages_and_replies_keep_their_form() {
         feed::CountEvents,
         feed::AwaitChange,
         feed::UseLease,
+        flow::ReportUsage,
         k2v::InsertK2v,
         k2v::ReadK2vItems,
         k2v::ReadK2vRange,

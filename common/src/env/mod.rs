@@ -9,11 +9,13 @@
 
 mod back_off;
 mod clock;
+mod connect;
 mod entropy;
 #[cfg(target_os = "linux")]
 mod local_socket;
 mod net;
 mod real_net;
+mod socket;
 mod tasks;
 
 use std::future::Future;
@@ -25,6 +27,7 @@ pub use clock::{Clock, RealClock};
 pub use entropy::{Entropy, RealEntropy};
 pub use net::{Accepted, BoxStream, ByteStream, Listener, Net};
 pub use real_net::{RealNet, advise_on_tcp};
+pub use socket::Socket;
 pub use tasks::{BlockingJob, RealTasks, TaskFuture, TaskHandle, Tasks};
 
 /// All the seams of one node, cheap to clone.

@@ -1,5 +1,6 @@
 //! The network seam: dial and listen, giving byte streams.
 
+use super::socket::Socket;
 use async_trait::async_trait;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -16,9 +17,9 @@ pub type BoxStream = Box<dyn ByteStream>;
 pub trait Net: Send + Sync + 'static {
     /// Connects to `host:port` (a name or an address; names are resolved at every call).
     async fn dial(&self, addr: &str) -> io::Result<BoxStream>;
-    /// As [`Net::dial`], for a connection that carries much at a time, with pauses between.
-    async fn dial_bulk(&self, addr: &str) -> io::Result<BoxStream> {
-        self.dial(addr).await
+    /// As [`Net::dial`], with a handle for the connection's options.
+    async fn dial_socket(&self, addr: &str) -> io::Result<(BoxStream, Socket)> {
+        Ok((self.dial(addr).await?, Socket::default()))
     }
     /// Listens on `addr:port`; port 0 draws a free one.
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>>;
@@ -42,14 +43,13 @@ pub struct Accepted {
     pub stream: BoxStream,
     /// The peer's address, for logs.
     pub from: String,
-    /// To be called when it turns out to be of the kind of [`Net::dial_bulk`].
-    pub is_bulk: Box<dyn FnOnce() + Send>,
+    pub socket: Socket,
 }
 
 impl Accepted {
-    /// One that is the same for all purposes.
+    /// One that has no socket options.
     pub fn new(stream: BoxStream, from: String) -> Self {
-        Self { stream, from, is_bulk: Box::new(|| {}) }
+        Self { stream, from, socket: Socket::default() }
     }
 }
 

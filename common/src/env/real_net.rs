@@ -1,34 +1,18 @@
 //! The real network: TCP and local Unix sockets.
 
+use super::connect::connect;
 use super::net::{Accepted, BoxStream, Listener, Net};
+use super::socket::{Socket, open};
 use async_trait::async_trait;
 use std::io;
-use std::time::Duration;
 
-/// TCP with `TCP_NODELAY`, and keep-alives that notice a dead line within some ten seconds.
+/// The operating system's network.
 pub struct RealNet;
 
 /// Connections that wait to be taken in; the kernel may allow fewer (`net.core.somaxconn`).
 const BACKLOG: i32 = 4096;
 
 struct TcpListen(tokio::net::TcpListener, String);
-
-fn tune(stream: &tokio::net::TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let keepalive = socket2::TcpKeepalive::new()
-        .with_time(Duration::from_secs(5))
-        .with_interval(Duration::from_secs(2))
-        .with_retries(3);
-    socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
-}
-
-/// BBR keeps what it knows of the line over pauses, where others begin again with ten segments: that saves a megabyte half of
-/// its round trips. Small requests that follow a pause would be spread out, so they don't get it.
-fn prefer_bbr(socket: &socket2::Socket) {
-    if let Err(error) = socket.set_tcp_congestion(b"bbr") {
-        tracing::debug!(%error, "cannot enable BBR congestion control for bulk connections: the kernel lacks it or does not allow it");
-    }
-}
 
 /// Says once, at the start of a daemon, what the operator of distant sites can gain.
 pub fn advise_on_tcp(net: &dyn Net) {
@@ -43,16 +27,12 @@ pub fn advise_on_tcp(net: &dyn Net) {
 #[async_trait]
 impl Net for RealNet {
     async fn dial(&self, addr: &str) -> io::Result<BoxStream> {
-        let stream = tokio::net::TcpStream::connect(addr).await?;
-        tune(&stream)?;
-        Ok(Box::new(stream))
+        Ok(self.dial_socket(addr).await?.0)
     }
 
-    async fn dial_bulk(&self, addr: &str) -> io::Result<BoxStream> {
-        let stream = tokio::net::TcpStream::connect(addr).await?;
-        tune(&stream)?;
-        prefer_bbr(&socket2::SockRef::from(&stream));
-        Ok(Box::new(stream))
+    async fn dial_socket(&self, addr: &str) -> io::Result<(BoxStream, Socket)> {
+        let (stream, socket) = open(connect(addr).await?)?;
+        Ok((stream, socket))
     }
 
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
@@ -84,10 +64,8 @@ impl Net for RealNet {
 impl Listener for TcpListen {
     async fn accept(&self) -> io::Result<Accepted> {
         let (stream, peer) = self.0.accept().await?;
-        tune(&stream)?;
-        let socket = socket2::SockRef::from(&stream).try_clone()?;
-        let is_bulk = Box::new(move || prefer_bbr(&socket));
-        Ok(Accepted { stream: Box::new(stream), from: peer.to_string(), is_bulk })
+        let (stream, socket) = open(stream)?;
+        Ok(Accepted { stream, from: peer.to_string(), socket })
     }
 
     fn local_addr(&self) -> String {

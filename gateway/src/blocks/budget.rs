@@ -50,6 +50,8 @@ pub(crate) struct Budget {
     /// How many wait for some.
     waiting: AtomicUsize,
     more_wait: Notify,
+    /// Counts the waits that have ended with memory.
+    served: AtomicUsize,
     what: &'static str,
 }
 
@@ -73,6 +75,7 @@ impl Budget {
             total,
             waiting: AtomicUsize::new(0),
             more_wait: Notify::new(),
+            served: AtomicUsize::new(0),
             what,
         }
     }
@@ -82,7 +85,7 @@ impl Budget {
         bytes.div_ceil(PAGE).clamp(1, self.total) as u32
     }
 
-    /// Waits for `bytes`, in order of arrival; `Overloaded` when none came free for [`MEMORY_WAIT`].
+    /// Waits for `bytes`, in order of arrival; `Overloaded` when the queue has not moved for [`MEMORY_WAIT`].
     pub(crate) async fn claim(&self, bytes: usize) -> Result<Claim, DomainError> {
         if let Some(claim) = self.try_claim(bytes) {
             return Ok(claim);
@@ -90,10 +93,17 @@ impl Budget {
         self.waiting.fetch_add(1, Ordering::SeqCst);
         self.more_wait.notify_waiters();
         let _waiting = Waiting(&self.waiting);
-        let wait = self.pages.clone().acquire_many_owned(self.pages(bytes));
-        match tokio::time::timeout(MEMORY_WAIT, wait).await {
-            Ok(Ok(permit)) => Ok(Claim(permit)),
-            Ok(Err(_)) | Err(_) => Err(DomainError::Overloaded { what: self.what }),
+        let mut wait = std::pin::pin!(self.pages.clone().acquire_many_owned(self.pages(bytes)));
+        loop {
+            let served = self.served.load(Ordering::Relaxed);
+            match tokio::time::timeout(MEMORY_WAIT, &mut wait).await {
+                Ok(Ok(permit)) => {
+                    self.served.fetch_add(1, Ordering::Relaxed);
+                    return Ok(Claim(permit));
+                }
+                Err(_) if self.served.load(Ordering::Relaxed) != served => {}
+                Ok(Err(_)) | Err(_) => return Err(DomainError::Overloaded { what: self.what }),
+            }
         }
     }
 
@@ -157,6 +167,19 @@ pub(crate) fn hold(data: impl AsRef<[u8]> + Send + 'static, claim: Claim) -> Byt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_fails_only_if_the_queue_stands_still() {
+        let budget = Budget::new(PAGE, "test");
+        let hold_for = async |time| {
+            let _claim = budget.claim(PAGE).await?;
+            tokio::time::sleep(time).await;
+            Ok::<_, DomainError>(())
+        };
+        futures::future::try_join_all([MEMORY_WAIT / 2; 10].map(hold_for)).await.unwrap();
+        let stuck = futures::future::try_join_all([MEMORY_WAIT * 3; 2].map(hold_for)).await;
+        assert!(matches!(stuck, Err(DomainError::Overloaded { .. })));
+    }
 
     #[test]
     fn large_windows_leave_a_third_of_the_budget() {

@@ -5,7 +5,6 @@ pub(crate) mod budget;
 pub(crate) mod checksum;
 pub(crate) mod digest;
 pub(crate) mod encrypt;
-mod put_window;
 pub(crate) mod read;
 pub(crate) mod receive;
 pub(crate) mod references;
@@ -15,16 +14,15 @@ use crate::limits::DomainConfig;
 use crate::rows::Rows;
 use budget::Memory;
 use hayloft_common::md5::Together;
-use hayloft_common::window::Window;
+use hayloft_proto::flow::window::Transfer;
+use hayloft_proto::flow::{Direction, Flow};
 use std::sync::Arc;
 
 /// The blocks of all versions, with their references. One for a gateway.
 pub(crate) struct Blocks {
     pub(crate) rows: Arc<Rows>,
     pub(crate) memory: Arc<Memory>,
-    /// Separate, because the two directions of a link often differ in rate.
-    upload_window: Arc<Window>,
-    download_window: Arc<Window>,
+    flow: Arc<Flow>,
     /// Digests bodies together.
     md5: Arc<Together>,
     pub(crate) config: DomainConfig,
@@ -32,13 +30,11 @@ pub(crate) struct Blocks {
 
 impl Blocks {
     pub(crate) fn new(rows: Arc<Rows>, memory: Arc<Memory>, config: DomainConfig) -> Self {
-        Self {
-            rows,
-            memory,
-            upload_window: Arc::default(),
-            download_window: Arc::default(),
-            md5: Arc::default(),
-            config,
-        }
+        Self { flow: rows.store.flow(), rows, memory, md5: Arc::default(), config }
+    }
+
+    /// A new upload's or download's use of the link.
+    fn use_link(&self, direction: Direction, min_blocks: usize) -> Transfer {
+        Transfer::new(self.flow.window(direction), min_blocks)
     }
 }

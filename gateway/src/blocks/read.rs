@@ -2,7 +2,7 @@
 //!
 //! Each block is requested from the nearest node. If it is missing or corrupt there, another node is tried; a slow request is
 //! hedged. When less than half of a block is needed, only that slice is transferred (`common::slice`). Separate tasks
-//! prefetch a window of blocks, which follows the link and the client's speed (`common::window`).
+//! prefetch a window of blocks, which follows the link and the client's speed (`proto::flow`).
 //!
 //! Memory is always claimed for the block that the client is waiting for, and for further blocks only while plenty is free. A raw
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
@@ -25,8 +25,8 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MANIFEST_CHUNK;
 use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
 use hayloft_common::slice;
-use hayloft_common::window::{InFlight, ReadAhead, Transfer};
-use hayloft_proto::distance::Direction;
+use hayloft_proto::flow::Direction;
+use hayloft_proto::flow::window::{ReadAhead, Transfer};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,23 +52,10 @@ impl Drop for Fetch {
 impl Fetch {
     /// `claim`: for [`Piece::memory`].
     pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
-        Self::start_in_window(blocks, piece, claim, None)
-    }
-
-    fn start_in_window(
-        blocks: &Arc<Blocks>,
-        piece: Piece,
-        claim: Claim,
-        in_flight: Option<InFlight>,
-    ) -> Self {
         let (done, result) = oneshot::channel();
         let (fetcher, wanted) = (blocks.clone(), piece.clone());
         let task = blocks.rows.env.spawn("block fetch", async move {
-            let bytes = wanted.memory();
             let fetched = fetcher.fetch(wanted, claim).await;
-            if let Some(in_flight) = in_flight.filter(|_| fetched.is_ok()) {
-                in_flight.delivered(bytes, fetcher.rows.env.now());
-            }
             // The client may have gone: then nobody waits.
             let _ = done.send(fetched);
         });
@@ -337,7 +324,7 @@ impl Download {
         let held = self.ahead.len();
         self.blocks.memory.downloads.can_spare(bytes)
             && (held + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
-            && self.transfer.admits(held, bytes, self.blocks.rows.env.now())
+            && self.transfer.admits(held, bytes)
     }
 
     /// Starts fetches until enough are under way.
@@ -360,9 +347,9 @@ impl Download {
                 self.held = Some(planned);
                 return Ok(());
             };
-            let round_trip = self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Read);
-            let in_flight = self.transfer.begin(bytes, round_trip, self.blocks.rows.env.now());
-            self.ahead.push_back(Fetch::start_in_window(&self.blocks, piece, claim, in_flight));
+            self.transfer
+                .note_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
+            self.ahead.push_back(Fetch::start(&self.blocks, piece, claim));
         }
         Ok(())
     }
@@ -400,7 +387,7 @@ pub(crate) fn read(
         });
         return stream::once(async move { piece }).boxed();
     }
-    let transfer = Transfer::new(&blocks.download_window, MIN_GET_WINDOW);
+    let transfer = blocks.use_link(Direction::Download, MIN_GET_WINDOW);
     let download = Download {
         blocks,
         plan: Plan::new(version, data, range),

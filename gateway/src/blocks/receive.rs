@@ -6,7 +6,7 @@
 //! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
 //! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
-//! Each block takes one round trip, and a window of them (`common::window`) is in flight while the body arrives, so the upload
+//! Each block takes one round trip, and a window of them (`proto::flow`) is in flight while the body arrives, so the upload
 //! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
 //! in flight.
 //!
@@ -19,7 +19,6 @@ use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
 use super::budget::{Budget, Claim, hold};
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digesting, Digests};
-use super::put_window::PutWindow;
 use super::references::{Referred, Referrer};
 use crate::error::DomainError;
 use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
@@ -36,6 +35,8 @@ use hayloft_common::limits::{MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashMap;
 use hayloft_common::schema::{BlockEntry, BlockOwner, ObjectData, StorageClass};
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_proto::flow::Direction::Upload;
+use hayloft_proto::flow::window::Transfer;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -194,7 +195,7 @@ struct Receiver<'a> {
     target: &'a Target,
     customer_key: Option<&'a CustomerKey>,
     sends: Sends<'a>,
-    window: PutWindow<'a>,
+    window: Transfer,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
     /// No reference of a block that is stored was written or renewed before this.
@@ -219,7 +220,7 @@ pub(crate) async fn receive(
         target,
         customer_key: checks.customer_key.as_ref(),
         sends: Sends::default(),
-        window: PutWindow::new(blocks),
+        window: blocks.use_link(Upload, MIN_PUT_WINDOW),
         digests: None,
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
@@ -412,9 +413,10 @@ impl<'a> Receiver<'a> {
             }
         }
         self.sends.sent.insert(hash, Some(Moment::now(&self.blocks.rows.env)));
-        let (slot, referrer) = (self.window.begin(&hash, bytes), self.target.referrer());
+        let (blocks, referrer) = (self.blocks, self.target.referrer());
+        self.window.note_round_trip(blocks.rows.store.round_trip(&hash, Upload));
         self.sends.calls.push(Box::pin(async move {
-            slot.put(referrer, hash, envelope).await?;
+            blocks.put_block(referrer, hash, envelope).await?;
             Ok(Some(hash))
         }));
         Ok(())
@@ -468,6 +470,16 @@ impl<'a> Receiver<'a> {
 }
 
 impl Blocks {
+    /// Stores a block and its reference on a write quorum.
+    pub(super) async fn put_block(
+        &self,
+        referrer: Referrer<'_>,
+        block: Hash,
+        envelope: Bytes,
+    ) -> Result<(), DomainError> {
+        Ok(self.rows.store.put_block(block, self.reference(referrer, block), envelope).await?)
+    }
+
     /// Stores the only block of a body.
     pub(crate) async fn store_sealed(
         &self,
@@ -475,7 +487,7 @@ impl Blocks {
         Sealed { entry, envelope }: Sealed,
     ) -> Result<Referred, DomainError> {
         let since = Moment::now(&self.rows.env);
-        self.rows.store.put_block(entry.hash, self.reference(referrer, entry.hash), envelope).await?;
+        self.put_block(referrer, entry.hash, envelope).await?;
         Ok(Referred { blocks: vec![entry], since })
     }
 }

@@ -6,7 +6,6 @@
 use super::Blocks;
 use super::budget::hold;
 use super::encrypt::masked;
-use super::put_window::PutWindow;
 use super::read::{Fetch, Piece};
 use super::receive::Sealed;
 use super::references::{Referred, Referrer};
@@ -23,6 +22,8 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_ROW_BLOCKS;
 use hayloft_common::schema::BlockEntry;
 use hayloft_common::times::{HEARTBEAT, HEARTBEAT_RETRY};
+use hayloft_proto::flow::Direction::Upload;
+use hayloft_proto::flow::window::Transfer;
 use std::sync::Arc;
 
 /// The version that receives blocks.
@@ -133,7 +134,7 @@ impl Blocks {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
-        let mut window = PutWindow::new(self);
+        let mut window = self.use_link(Upload, MIN_PUT_WINDOW);
         let mut calls = FuturesOrdered::new();
         while blocks.len() < pieces.len() {
             // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
@@ -147,14 +148,14 @@ impl Blocks {
                 && (calls.is_empty() || env.now() < renew_at)
                 && self.can_rewrite(&window, calls.len(), piece)
             {
-                let (position, bytes) = (blocks.len() + calls.len(), piece.to - piece.from);
+                let position = blocks.len() + calls.len();
                 // The new block has no hash yet. The old one's nodes stand for its nodes.
-                let slot = window.begin(&piece.entry.hash, bytes);
+                window.note_round_trip(self.rows.store.round_trip(&piece.entry.hash, Upload));
                 calls.push_back(async move {
                     let claim = self.memory.downloads.claim(piece.memory()).await?;
                     let plain = Fetch::start(self, piece.clone(), claim).wait(None).await?;
                     let Sealed { entry, envelope } = self.seal_block(to, encrypt, position, plain).await?;
-                    slot.put(to.referrer, entry.hash, envelope).await?;
+                    self.put_block(to.referrer, entry.hash, envelope).await?;
                     Ok::<_, DomainError>(entry)
                 });
             }
@@ -164,7 +165,7 @@ impl Blocks {
     }
 
     /// Whether `piece` may start beside `held` others. These may not have claimed their memory yet, so it must be spare too.
-    fn can_rewrite(&self, window: &PutWindow<'_>, held: usize, piece: &Piece) -> bool {
+    fn can_rewrite(&self, window: &Transfer, held: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
         let all = (held + 1) * bytes;
         let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);

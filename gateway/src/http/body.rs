@@ -30,19 +30,32 @@ pub type RequestBody = BoxStream<'static, Result<Bytes, ReadError>>;
 
 /// How much of a request's body was read, and whether to its end, for as long as somebody may ask.
 #[derive(Debug, Clone, Default)]
-pub struct ReadToEnd(Arc<(AtomicBool, AtomicU64)>);
+pub struct ReadToEnd(Arc<ReadState>);
+
+#[derive(Debug, Default)]
+struct ReadState {
+    has_ended: AtomicBool,
+    is_awaited: AtomicBool,
+    bytes: AtomicU64,
+}
 
 impl ReadToEnd {
     pub fn get(&self) -> bool {
-        self.0.0.load(Ordering::Relaxed)
+        self.0.has_ended.load(Ordering::Relaxed)
     }
 
     pub fn bytes(&self) -> u64 {
-        self.0.1.load(Ordering::Relaxed)
+        self.0.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the gateway is waiting for the client.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.0.is_awaited.load(Ordering::Relaxed)
     }
 
     fn note(&self, ended: bool) {
-        self.0.0.fetch_or(ended, Ordering::Relaxed);
+        self.0.is_awaited.store(false, Ordering::Relaxed);
+        self.0.has_ended.fetch_or(ended, Ordering::Relaxed);
     }
 }
 
@@ -76,7 +89,7 @@ impl Stream for IncomingStream {
                         Some(Ok(frame)) => match frame.into_data() {
                             Ok(data) if !data.is_empty() => {
                                 self.timer.moved(data.len());
-                                self.ended.0.1.fetch_add(data.len() as u64, Ordering::Relaxed);
+                                self.ended.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                                 return Poll::Ready(Some(Ok(data)));
                             }
                             // Trailers of HTTP itself mean nothing in S3.
@@ -85,6 +98,7 @@ impl Stream for IncomingStream {
                     }
                 }
                 Poll::Pending => {
+                    self.ended.0.is_awaited.store(true, Ordering::Relaxed);
                     ready!(self.timer.poll(cx));
                     return Poll::Ready(Some(Err(ReadError::Stalled(self.stall.as_secs()))));
                 }

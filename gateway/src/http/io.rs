@@ -9,7 +9,8 @@
 //!   client would lose the error that was just sent.
 
 use super::stall::StallTimer;
-use hayloft_common::env::BoxStream;
+use hayloft_common::env::{BoxStream, Socket};
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -43,8 +44,9 @@ pub struct Activity {
     pub(super) closing: CancellationToken,
     /// hyper has bytes of an answer that are not written.
     writing: AtomicBool,
-    /// [`CONTINUE`] is to go before the next answer.
-    owes_continue: AtomicBool,
+    /// Bytes of interim responses, which go before anything else that is written.
+    interim: Mutex<Vec<u8>>,
+    has_small_buffer: AtomicBool,
     /// Wakes the connection limiter, which may be waiting for a connection that it can evict.
     on_idle: Arc<Notify>,
 }
@@ -61,7 +63,8 @@ impl Activity {
             ended: AtomicU64::new(0),
             closing: CancellationToken::new(),
             writing: AtomicBool::new(false),
-            owes_continue: AtomicBool::new(false),
+            interim: Mutex::default(),
+            has_small_buffer: AtomicBool::new(false),
             on_idle,
         }
     }
@@ -76,8 +79,21 @@ impl Activity {
     /// Asks for the body of the request that has just come, before its answer. Not if the answer before is still being
     /// written: this would fall into its middle, and a client that sends one request behind the other waits for nothing.
     pub fn send_continue(&self) {
-        let is_free = !self.writing.load(Ordering::Relaxed);
-        self.owes_continue.store(is_free, Ordering::Relaxed);
+        if !self.writing.load(Ordering::Relaxed) {
+            self.send_interim(CONTINUE);
+        }
+    }
+
+    /// Only from the connection's own task, which flushes after each poll of a request.
+    pub(super) fn send_interim(&self, bytes: &[u8]) {
+        self.interim.lock().extend_from_slice(bytes);
+    }
+
+    /// The limit outlasts the request, because the next one on this connection meets the same link.
+    pub(super) fn limit_receive_buffer(&self, socket: &Socket, bytes: Option<usize>) {
+        if self.has_small_buffer.swap(bytes.is_some(), Ordering::Relaxed) != bytes.is_some() {
+            socket.limit_receive_buffer(bytes);
+        }
     }
 
     fn is_idle(&self) -> bool {
@@ -88,6 +104,12 @@ impl Activity {
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let ended = Duration::from_millis(self.ended.load(Ordering::Relaxed));
         self.is_idle().then(|| self.opened + ended)
+    }
+}
+
+impl Active {
+    pub(super) fn connection(&self) -> Arc<Activity> {
+        Arc::clone(&self.0)
     }
 }
 
@@ -157,8 +179,6 @@ pub struct ConnectionIo {
     writing: StallTimer,
     linger: Watchdog,
     swallowed: usize,
-    /// What is left of a [`CONTINUE`] under way.
-    interim: &'static [u8],
     write_closed: bool,
 }
 
@@ -174,7 +194,6 @@ impl ConnectionIo {
             writing: StallTimer::new(limits.stall),
             linger: Watchdog::new(LINGER),
             swallowed: 0,
-            interim: &[],
             write_closed: false,
         }
     }
@@ -201,20 +220,22 @@ impl ConnectionIo {
 
     /// Writes what goes before the answer.
     fn poll_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.activity.writing.store(true, Ordering::Relaxed);
-        if self.activity.owes_continue.swap(false, Ordering::Relaxed) {
-            self.interim = CONTINUE;
-        }
-        while !self.interim.is_empty() {
-            let result = Pin::new(&mut self.inner).poll_write(cx, self.interim);
+        loop {
+            let mut interim = self.activity.interim.lock();
+            if interim.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            let result = Pin::new(&mut self.inner).poll_write(cx, &interim);
+            if let Poll::Ready(Ok(written)) = result {
+                interim.drain(..written);
+            }
+            drop(interim);
             let written = ready!(self.watch_write(cx, result))?;
             self.writing.moved(written);
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.interim = &self.interim[written..];
         }
-        Poll::Ready(Ok(()))
     }
 }
 
@@ -255,6 +276,7 @@ impl AsyncRead for ConnectionIo {
 impl AsyncWrite for ConnectionIo {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
+        this.activity.writing.store(true, Ordering::Relaxed);
         ready!(this.poll_interim(cx))?;
         let result = Pin::new(&mut this.inner).poll_write(cx, buf);
         let written = ready!(this.watch_write(cx, result))?;
@@ -268,6 +290,7 @@ impl AsyncWrite for ConnectionIo {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
+        this.activity.writing.store(true, Ordering::Relaxed);
         ready!(this.poll_interim(cx))?;
         let result = Pin::new(&mut this.inner).poll_write_vectored(cx, bufs);
         let written = ready!(this.watch_write(cx, result))?;
@@ -283,6 +306,7 @@ impl AsyncWrite for ConnectionIo {
         let this = self.get_mut();
         // hyper flushes only when it has written all it had.
         this.activity.writing.store(false, Ordering::Relaxed);
+        ready!(this.poll_interim(cx))?;
         let result = Pin::new(&mut this.inner).poll_flush(cx);
         ready!(this.watch_write(cx, result))?;
         this.writing.reset();

@@ -4,6 +4,7 @@
 //! `x-amz-request-id` and a date on each answer, a span and one report to the [`Observer`] per request, and
 //! a shutdown that lets requests finish. What a request means is the [`Handler`]'s business.
 
+use super::backpressure::Backpressure;
 use super::body::{self, ReadToEnd, RequestBody, ResponseBody};
 use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
 use super::date;
@@ -13,7 +14,7 @@ use super::proxies;
 use super::tls::{ACME_ALPN, Tls};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use hayloft_common::env::{BoxStream, Env, Listener};
+use hayloft_common::env::{Accepted, BoxStream, Env, Listener, Socket};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
 use http::{HeaderName, HeaderValue, Request, Response, header};
@@ -187,15 +188,15 @@ impl Server {
                 accepted = next_connection(listener.as_ref(), &limiter) => accepted,
             };
             match accepted {
-                Ok((_, peer, None)) => {
+                Ok((Accepted { from: peer, .. }, None)) => {
                     tracing::debug!(%peer, "connection refused: the client's address has reached its connection limit");
                 }
-                Ok((stream, peer, Some(admission))) => {
+                Ok((accepted, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
                     // Tokens of its own: they are looked at, under their lock, whenever the connection moves.
                     let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
-                        let serve = serve_connection(ours, stream, peer, tls, (&admission, stop));
+                        let serve = serve_connection(ours, accepted, tls, (&admission, stop));
                         tokio::select! {
                             biased; // See above.
                             () = kill.cancelled() => {}
@@ -229,10 +230,10 @@ impl Server {
 async fn next_connection(
     listener: &dyn Listener,
     limiter: &Arc<ConnectionLimiter>,
-) -> io::Result<(BoxStream, String, Option<ConnectionPermit>)> {
+) -> io::Result<(Accepted, Option<ConnectionPermit>)> {
     let accepted = listener.accept().await?;
     let admission = limiter.acquire(&accepted.from).await;
-    Ok((accepted.stream, accepted.from, admission))
+    Ok((accepted, admission))
 }
 
 /// hyper's tasks go through the task seam.
@@ -253,8 +254,7 @@ where
 
 async fn serve_connection(
     shared: Arc<Shared>,
-    stream: BoxStream,
-    peer: String,
+    Accepted { stream, from: peer, socket }: Accepted,
     tls: Option<Arc<rustls::ServerConfig>>,
     (admission, stop): (&ConnectionPermit, CancellationToken),
 ) {
@@ -291,7 +291,7 @@ async fn serve_connection(
         let (shared, peer) = (Arc::clone(&shared), peer.clone());
         hyper::service::service_fn(move |request| {
             let (shared, active) = (Arc::clone(&shared), activity.begin());
-            if waits_for_nothing(&request) {
+            if expects_continue(&request) && request.body().is_end_stream() {
                 activity.send_continue();
             }
             let info = RequestInfo {
@@ -301,7 +301,8 @@ async fn serve_connection(
                 tls_version,
                 slot: Slot::default(),
             };
-            async move { Ok::<_, Infallible>(serve_request(shared, request, info, active).await) }
+            let socket = socket.clone();
+            async move { Ok::<_, Infallible>(serve_request(shared, request, info, (active, socket)).await) }
         })
     };
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
@@ -322,11 +323,10 @@ async fn serve_connection(
     }
 }
 
-/// Whether the client waits to be asked for its body, and has none.
-fn waits_for_nothing(request: &Request<Incoming>) -> bool {
+/// Whether the client waits to be asked for its body.
+fn expects_continue(request: &Request<Incoming>) -> bool {
     let expect = request.headers().get(header::EXPECT).map(HeaderValue::as_bytes);
     request.version() == http::Version::HTTP_11
-        && request.body().is_end_stream()
         && expect.is_some_and(|expect| expect.eq_ignore_ascii_case(b"100-continue"))
 }
 
@@ -359,9 +359,10 @@ async fn serve_request(
     shared: Arc<Shared>,
     request: Request<Incoming>,
     mut info: RequestInfo,
-    active: Active,
+    (active, socket): (Active, Socket),
 ) -> Response<TrackedBody> {
     let config = &shared.config;
+    let (connection, accepts_interim) = (active.connection(), expects_continue(&request));
     let (mut parts, body) = request.into_parts();
     let connected = info.tls_version.map(|_| info.peer.clone());
     proxies::see_through(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
@@ -413,7 +414,12 @@ async fn serve_request(
     } else if let Ok(permit) = Arc::clone(&shared.requests).try_acquire_owned() {
         *info.slot.0.lock() = Some(permit);
         let request = Request::from_parts(parts, body);
-        shared.handler.handle(request, info).instrument(span.clone()).await
+        let has_body = is_http_1 && !read_to_end.get();
+        tokio::select! {
+            biased; // The watch only runs timers.
+            response = shared.handler.handle(request, info).instrument(span.clone()) => response,
+            never = Backpressure::new(&connection, accepts_interim).watch(&read_to_end, &socket), if has_body => match never {},
+        }
     } else {
         shared.handler.refuse(&parts, &info, Refusal::Overloaded)
     };

@@ -25,10 +25,11 @@ use hayloft_common::{block, slice};
 use hayloft_proto::body::Body;
 use hayloft_proto::cas::{self, CasError, Operation, StepOutcome, Why};
 use hayloft_proto::cluster::Cluster;
-use hayloft_proto::distance::{self, Direction};
+use hayloft_proto::distance;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, EarlyRead, FanoutError, Verdict};
 use hayloft_proto::fetch;
+use hayloft_proto::flow::{Direction, Flow};
 use hayloft_proto::k2v::K2v;
 use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::Message;
@@ -386,8 +387,13 @@ impl Store for ClusterStore {
         };
         let put = PutBlock { reader: Some(node), ..PutBlock::new(block, reference) };
         let message = PutWhole { put, write };
-        let body = Body::from(envelope);
-        match self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await {
+        let (bytes, body) = (envelope.len(), Body::from(envelope));
+        let admission = self.relay.admit(&block, bytes).await;
+        let answer = self.cluster.call_at(layout.epoch, node, &message, body, CALL_DEADLINE).await;
+        if answer.is_ok() {
+            admission.delivered(bytes);
+        }
+        match answer {
             Ok((reply, _)) => Ok(Some(match newest(&reply) {
                 Some(newest) => Put::Outdated { newest, tried: None },
                 None => Put::Done([reply.feed].into_iter().collect()),
@@ -403,8 +409,12 @@ impl Store for ClusterStore {
         }
     }
 
-    fn round_trip(&self, block: &Hash, direction: Direction) -> Duration {
+    fn round_trip(&self, block: &Hash, direction: Direction) -> Option<Duration> {
         distance::round_trip(&self.cluster, block, direction)
+    }
+
+    fn flow(&self) -> Arc<Flow> {
+        self.cluster.pool().flow().clone()
     }
 
     fn has_coding(&self) -> bool {

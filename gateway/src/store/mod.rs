@@ -28,7 +28,7 @@ use hayloft_common::schema::{BlockEntry, ObjectRow, Row};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cas::StepOutcome;
 pub use hayloft_proto::cas::{Put, RowsOfBlock, Tried};
-use hayloft_proto::distance::Direction;
+use hayloft_proto::flow::{Direction, Flow};
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
@@ -243,8 +243,13 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// The round trip to the nodes that reading or writing `block` waits for. A store that is no cluster has no distance.
-    fn round_trip(&self, _block: &Hash, _direction: Direction) -> Duration {
-        Duration::ZERO
+    fn round_trip(&self, _block: &Hash, _direction: Direction) -> Option<Duration> {
+        None
+    }
+
+    /// The flow control of the link to those nodes.
+    fn flow(&self) -> Arc<Flow> {
+        Arc::default()
     }
 
     /// Whether the newest layout stores the coded class with erasure coding.

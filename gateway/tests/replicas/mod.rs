@@ -30,7 +30,7 @@ use hayloft_gateway::store::items::K2vStore;
 use hayloft_gateway::store::{
     Conditional, EarlyRow, Put, Refer, Replies, Store, StoreError, StoredRow, Tried, Wrote,
 };
-use hayloft_proto::distance::Direction;
+use hayloft_proto::flow::{Direction, Flow};
 use hayloft_proto::message::table::{
     IndexCounters, ListEntry, ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow,
     RowBytes, RowOutcome, WriteMode,
@@ -470,7 +470,7 @@ impl Store for Replicas {
     }
 
     async fn put_block(&self, block: Hash, reference: RowBytes, envelope: Bytes) -> Result<(), StoreError> {
-        self.uplink.carry_block().await?;
+        self.uplink.carry_block(envelope.len()).await?;
         let mut state = self.state.lock();
         for (i, referred) in state.refer("put_block", vec![reference])? {
             assert_eq!(referred, [block], "a block comes with a reference to it");
@@ -481,8 +481,12 @@ impl Store for Replicas {
         Ok(())
     }
 
-    fn round_trip(&self, _: &Hash, _: Direction) -> Duration {
+    fn round_trip(&self, _: &Hash, _: Direction) -> Option<Duration> {
         self.uplink.round_trip()
+    }
+
+    fn flow(&self) -> Arc<Flow> {
+        self.uplink.flow.clone()
     }
 
     async fn refer_blocks(

@@ -1,8 +1,10 @@
-//! A distant link between the gateway and the replicas, for the blocks that are put: one queue, and the deadline of a call.
+//! A distant link between the gateway and the replicas, for the blocks that are put: a window, one queue, and a timeout without progress.
 
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_gateway::store::StoreError;
+use hayloft_proto::flow::{Direction, Flow};
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -10,25 +12,26 @@ use tokio::time::{sleep, timeout};
 pub(crate) struct Uplink {
     /// The round trip, and the time that one block takes to send. `None`: the replicas are near.
     pub(crate) speed: Mutex<Option<(Duration, Duration)>>,
+    pub(super) flow: Arc<Flow>,
     queue: tokio::sync::Mutex<()>,
 }
 
 impl Uplink {
-    pub(super) fn round_trip(&self) -> Duration {
-        self.speed.lock().unwrap_or_default().0
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.speed.lock().map(|speed| speed.0)
     }
 
-    pub(super) async fn carry_block(&self) -> Result<(), StoreError> {
-        if self.speed.lock().is_none() {
-            return Ok(());
-        }
-        let travel = async {
-            let turn = self.queue.lock().await;
-            let (round_trip, per_block) = self.speed.lock().unwrap_or_default();
-            sleep(per_block).await;
-            drop(turn);
-            sleep(round_trip).await;
-        };
-        timeout(CALL_DEADLINE, travel).await.map_err(|_| StoreError::Unavailable("timed out".into()))
+    pub(super) async fn carry_block(&self, bytes: usize) -> Result<(), StoreError> {
+        let Some(round_trip) = self.round_trip() else { return Ok(()) };
+        let in_flight = self.flow.window(Direction::Upload).admit(bytes, round_trip).await;
+        let turn = self.queue.lock().await;
+        let (_, per_block) = self.speed.lock().unwrap_or_default();
+        timeout(CALL_DEADLINE, sleep(per_block))
+            .await
+            .map_err(|_| StoreError::Unavailable("timed out".into()))?;
+        drop(turn);
+        sleep(round_trip).await;
+        in_flight.delivered(bytes);
+        Ok(())
     }
 }

@@ -82,7 +82,8 @@ pub async fn put_with_block(
     put: PutBlock,
     envelope: Bytes,
 ) -> Result<Put, FanoutError> {
-    let (store_block, after) = with_block::begin(relay, &rows, put, envelope)?;
+    let admission = relay.admit(&put.block, envelope.len()).await;
+    let (store_block, after) = with_block::begin(relay, admission, &rows, put, envelope)?;
     let RowsOfBlock { place, stamp, write, .. } = rows;
     let ((), put) =
         tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(after)))?;

@@ -11,7 +11,7 @@ use crate::fanout::FanoutError;
 use crate::message::Class;
 use crate::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
 use crate::message::table::{WriteRows, WriteRowsReply};
-use crate::relay::Relay;
+use crate::relay::{Admission, Relay};
 use crate::watched::Watched;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -23,7 +23,7 @@ use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::place_of_block;
 use hayloft_common::stamp::Stamp;
-use hayloft_common::times::CALL_DEADLINE;
+use hayloft_common::times::{CALL_DEADLINE, TRANSFER_LIFETIME};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const DISTANT: Duration = Duration::from_millis(5);
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
 
 /// Ends calls that continue in the background after the put of their block has failed or was cancelled.
-const BLOCK_TIMEOUT: Duration = Duration::from_mins(1);
+const BLOCK_TIMEOUT: Duration = TRANSFER_LIFETIME;
 
 /// The plain write of an object's rows, which name a block that is not stored yet.
 pub struct RowsOfBlock {
@@ -76,6 +76,7 @@ pub(super) struct AfterBlock {
 /// Returns the future that puts the block, and the sender of `rows`, which follows its progress.
 pub(super) fn begin<'a>(
     relay: &'a Relay,
+    admission: Admission<'a>,
     rows: &RowsOfBlock,
     put: PutBlock,
     envelope: Bytes,
@@ -96,7 +97,7 @@ pub(super) fn begin<'a>(
             sender.set(Progress { near, is_on_quorum: false });
             std::future::pending().await
         };
-        let put = relay.put(PutBlock { write: Some(sealed), ..put }, envelope);
+        let put = relay.put_admitted(admission, PutBlock { write: Some(sealed), ..put }, envelope);
         let stored: Result<(), FanoutError> = tokio::select! { biased;
             stored = put => stored,
             never = watch_near_copies => never,

@@ -72,8 +72,8 @@ async fn call_back(
 ) {
     let kind = if bulk { Kind::Bulk } else { Kind::Small };
     match pool.dial_with_ticket(&endpoint, ticket, kind).await {
-        Ok(stream) => {
-            let accepted = Accepted::new(stream, format!("bridge {}", bridge.short()));
+        Ok((stream, socket)) => {
+            let accepted = Accepted { stream, from: format!("bridge {}", bridge.short()), socket };
             // A server that has stopped takes no more connections.
             let _ = pool.callbacks.get().map(|server| server.send(accepted));
         }

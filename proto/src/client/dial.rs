@@ -5,6 +5,8 @@ use super::shared::Inner;
 use crate::body::Body;
 use crate::caller::Line;
 use crate::error::{Refusal, RemoteCode, RpcError};
+use crate::flow::Direction;
+use crate::flow::paced::Traffic;
 use crate::frame::Request;
 use crate::greet::{self, GreetError, Greeted};
 use crate::hello::Kind;
@@ -13,7 +15,7 @@ use crate::message::{self, Message};
 use crate::preamble;
 use crate::secure::{Way, local_socket_name};
 use futures::FutureExt as _;
-use hayloft_common::env::BoxStream;
+use hayloft_common::env::{BoxStream, Socket};
 use hayloft_common::id::NodeId;
 use std::io;
 use std::pin::pin;
@@ -141,7 +143,20 @@ impl Inner {
         expect: Option<NodeId>,
         kind: Kind,
     ) -> Result<Greeted, GreetError> {
-        self.greet(self.dial(address, kind).await?, Way::Network, expect, kind).await
+        let (stream, socket) = self.dial(address, kind).await?;
+        let greeted = self.greet(stream, Way::Network, expect, kind).await?;
+        Ok(self.pace(greeted.peer, greeted, socket))
+    }
+
+    /// Charges a connection to the link. `hop` is the node at the other end of its socket.
+    fn pace(&self, hop: NodeId, greeted: Greeted, socket: Socket) -> Greeted {
+        let traffic = Traffic {
+            hop,
+            kind: greeted.agreed.kind,
+            caller: self.member.role,
+            answers: Direction::Download,
+        };
+        Greeted { stream: self.flow.pace(greeted.stream, socket, traffic), ..greeted }
     }
 
     /// The error is `None` if the peer waits at none of the bridges.
@@ -165,8 +180,9 @@ impl Inner {
     /// Has the peer dial this node.
     async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<GreetError>> {
         let expected = self.bridge.call_back(peer.id, kind == Kind::Bulk).map_err(|_| None)?;
-        let stream = expected.arrive().await.map_err(GreetError::Connect)?;
-        Ok((self.greet(stream, Way::Network, Some(peer.id), kind).await?, Route::Via(self.secure.local_id())))
+        let (accepted, _) = expected.arrive().await.map_err(GreetError::Connect)?;
+        let greeted = self.greet(accepted.stream, Way::Network, Some(peer.id), kind).await?;
+        Ok((self.pace(peer.id, greeted, accepted.socket), Route::Via(self.secure.local_id())))
     }
 
     async fn connect_via(
@@ -180,8 +196,14 @@ impl Inner {
             RpcError::Remote { code: RemoteCode::NotFound, .. } => None,
             reason => Some(GreetError::Bridge { bridge: bridge.id, reason }),
         })?;
-        let stream = self.dial_with_ticket(&bridge.endpoint, ticket, kind).await?;
-        Ok((self.greet(stream, Way::Network, Some(peer.id), kind).await?, Route::Via(bridge.id)))
+        let (stream, socket) = self.dial_with_ticket(&bridge.endpoint, ticket, kind).await?;
+        let greeted = self.greet(stream, Way::Network, Some(peer.id), kind).await?;
+        let greeted = match bridge.endpoint {
+            Endpoint::Address(_) => self.pace(bridge.id, greeted, socket),
+            // The bridge charges these bytes to this machine's link.
+            Endpoint::LocalSocket(_) => greeted,
+        };
+        Ok((greeted, Route::Via(bridge.id)))
     }
 
     /// The bridge that worked last, then the nearest. In a large cluster the last one is random, so that all get a turn.
@@ -217,27 +239,30 @@ impl Inner {
         bridge: &Endpoint,
         ticket: Ticket,
         kind: Kind,
-    ) -> Result<BoxStream, GreetError> {
-        let mut stream = match bridge {
+    ) -> Result<(BoxStream, Socket), GreetError> {
+        let (mut stream, socket) = match bridge {
             Endpoint::Address(address) => self.dial(address, kind).await?,
             Endpoint::LocalSocket(node) => {
                 let stream = self.env.net.dial_local(&local_socket_name(*node));
-                stream.ok_or_else(|| GreetError::Connect(io::ErrorKind::ConnectionRefused.into()))?
+                let refused = || GreetError::Connect(io::ErrorKind::ConnectionRefused.into());
+                (stream.ok_or_else(refused)?, Socket::default())
             }
         };
         let limit = self.limits.connect_timeout;
         let written = timeout(limit, preamble::write_ticket(&mut stream, ticket)).await;
         written.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
-        Ok(stream)
+        Ok((stream, socket))
     }
 
-    async fn dial(&self, address: &str, kind: Kind) -> Result<BoxStream, GreetError> {
+    async fn dial(&self, address: &str, kind: Kind) -> Result<(BoxStream, Socket), GreetError> {
         let limit = self.limits.connect_timeout;
-        let dial = match kind {
-            Kind::Small => self.env.net.dial(address),
-            Kind::Bulk => self.env.net.dial_bulk(address),
-        };
-        timeout(limit, dial).await.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)
+        let dialled = timeout(limit, self.env.net.dial_socket(address)).await;
+        let (stream, socket) =
+            dialled.map_err(|_| GreetError::Timeout(limit))?.map_err(GreetError::Connect)?;
+        if kind == Kind::Bulk {
+            socket.tune_for_bulk();
+        }
+        Ok((stream, socket))
     }
 
     async fn greet(

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 /// Between attempts to replace a bridged connection by a shorter one.
 const SHORTEN: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
@@ -69,6 +70,9 @@ impl Keeper {
                         tracing::debug!(peer = %self.peer.id, kind = ?self.kind, %error, "peer is still down");
                     }
                     failures += 1;
+                    if self.kind == Kind::Bulk && !error.is_outage() {
+                        *self.peer.lost_at.lock() = None;
+                    }
                     if !self.set(State::Down(error.to_rpc())) {
                         return;
                     }
@@ -186,6 +190,12 @@ impl Keeper {
     }
 
     fn after_end(&self, why: Result<LinkError, oneshot::error::RecvError>) -> Next {
+        match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
+            (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
+            // An idle bulk connection would need much longer to notice the same failure.
+            (Kind::Small, State::Up(bulk)) => bulk.cut_if_idle(),
+            (Kind::Small, _) => {}
+        }
         match why {
             // Silence: whoever calls meanwhile must not wait for a line that may be dead for long.
             Ok(why @ LinkError::Silent(_)) => {

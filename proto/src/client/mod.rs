@@ -17,6 +17,8 @@ use crate::body::Body;
 use crate::bridge::Bridge;
 use crate::caller::Line;
 use crate::error::RpcError;
+use crate::flow::progress::while_moving;
+use crate::flow::{Direction, Flow};
 use crate::frame::{Request, TraceContext};
 use crate::greet::GreetError;
 use crate::handler::{Handler, Incoming};
@@ -24,7 +26,7 @@ use crate::hello::{Kind, Member};
 use crate::limits::{Limits, Sparse};
 use crate::message::Class;
 use crate::secure::Secure;
-use crate::stats::PeerStats;
+use crate::stats::{PeerMeter, PeerStats};
 use crate::trust::Trust;
 use crate::watched::Watched;
 use arc_swap::ArcSwapOption;
@@ -42,16 +44,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 /// Calls that may take longer than this (polls) do not count for a peer's latency.
 const LONGEST_MEASURED: Duration = Duration::from_mins(1);
+
+/// How long a transfer waits for a peer whose connection was lost. A router needs this long to reconnect, and clients wait a minute.
+const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 
 /// How a call is to be made.
 #[derive(Debug, Clone, Copy)]
 pub struct CallOptions {
     /// Which connection it takes.
     pub class: Class,
-    /// Time for the answer's head; the peer keeps it too.
+    /// Time for the answer's head; the peer keeps it too. For a bulk call it counts from the connection's last progress.
     pub deadline: Duration,
     pub trace: Option<TraceContext>,
 }
@@ -64,9 +70,10 @@ pub struct Pool {
 
 impl Pool {
     pub fn new(env: Env, secure: Arc<dyn Secure>, member: Member, limits: Limits) -> Self {
-        let limits = Arc::new(limits);
+        let (limits, flow) = (Arc::new(limits), Arc::<Flow>::default());
         let inner = Inner {
-            bridge: Bridge::new(env.clone(), member.trust.clone(), limits.clone()),
+            bridge: Bridge::new(env.clone(), member.trust.clone(), limits.clone(), flow.clone()),
+            flow,
             callbacks: OnceLock::new(),
             env,
             secure,
@@ -95,6 +102,11 @@ impl Pool {
 
     pub fn trust(&self) -> &Arc<Trust> {
         &self.inner.member.trust
+    }
+
+    /// The flow control of this process's link.
+    pub fn flow(&self) -> &Arc<Flow> {
+        &self.inner.flow
     }
 
     /// This node's bridge. Its handler must pass it the bridge messages.
@@ -170,16 +182,14 @@ impl Pool {
         PeerStats { connected: stats.connected || self.inner.is_undialled(peer), ..stats }
     }
 
-    /// Notes that a block has arrived from a peer, which was asked for it at `requested`.
-    pub(crate) fn block_arrived(&self, id: NodeId, requested: Duration) {
-        if let Some(peer) = self.peer(id) {
-            peer.meter.block_arrived(requested, self.inner.env.now());
-        }
+    /// A peer's measurements. They are empty for an unknown one.
+    pub(crate) fn meter(&self, id: NodeId) -> Arc<PeerMeter> {
+        self.peer(id).map(|peer| peer.meter.clone()).unwrap_or_default()
     }
 
-    /// When a block last arrived from a peer that was requested no later than `requested`.
-    pub(crate) fn last_arrival(&self, id: NodeId, requested: Duration) -> Option<Duration> {
-        self.peer(id)?.meter.last_arrival(requested)
+    /// How long a block of `bytes` would wait for the blocks that are already on their way to a peer.
+    pub fn upload_backlog(&self, id: NodeId, bytes: usize) -> Duration {
+        self.meter(id).backlog(Direction::Upload).wait_for(bytes)
     }
 
     pub(crate) fn sparse(&self) -> Sparse {
@@ -246,6 +256,25 @@ impl Pool {
         }
     }
 
+    /// Waits for one of `nodes` whose bulk connection was lost after `since`, unless its host refuses connections. Whether one is back.
+    pub(crate) async fn await_reconnect(&self, nodes: &[NodeId], since: Instant) -> bool {
+        let mut peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
+        loop {
+            // First, so that the keeper has seen the loss.
+            tokio::time::sleep(self.inner.limits.back_off.first).await;
+            peers.retain(|peer| {
+                peer.lost_at.lock().is_some_and(|at| at >= since && at.elapsed() < RECONNECT_GRACE)
+            });
+            let is_up = |peer: &Arc<Peer>| matches!(peer.slot(Kind::Bulk).state.get(), State::Up(line) if line.is_open());
+            if peers.is_empty() || peers.iter().any(is_up) {
+                return !peers.is_empty();
+            }
+            for peer in &peers {
+                peer.retry.notify_waiters();
+            }
+        }
+    }
+
     /// Calls `node` and returns the head of its answer and the body that follows. Dropping the future, or
     /// the body, cancels the call at the peer.
     pub async fn call(
@@ -262,18 +291,23 @@ impl Pool {
         {
             return self.call_local(&local, options, method, head, body).await;
         }
-        let work = async {
-            let kind = match options.class {
-                Class::Small => Kind::Small,
-                Class::Bulk => Kind::Bulk,
-            };
-            let line = self.line(node, kind).await?;
-            let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
-            let measured = kind == Kind::Small && deadline <= LONGEST_MEASURED;
-            let request = Request { method, deadline_ms, trace: options.trace, body: None, head };
-            line.call(request, body, measured).await
-        };
-        tokio::time::timeout(deadline, work).await.unwrap_or(Err(RpcError::Timeout))
+        let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
+        let request = Request { method, deadline_ms, trace: options.trace, body: None, head };
+        let bytes = body.len().unwrap_or(0) as usize;
+        let send =
+            |kind, measured| async move { self.line(node, kind).await?.call(request, body, measured).await };
+        if options.class == Class::Small {
+            let call = send(Kind::Small, deadline <= LONGEST_MEASURED);
+            return tokio::time::timeout(deadline, call).await.unwrap_or(Err(RpcError::Timeout));
+        }
+        let meter = self.meter(node);
+        let queued = (bytes > 0).then(|| meter.backlog(Direction::Upload).add(bytes));
+        let call = Box::pin(while_moving(deadline, || meter.progress.last(), send(Kind::Bulk, false)));
+        let answer = call.await.unwrap_or(Err(RpcError::Timeout))?;
+        if let Some(queued) = queued {
+            queued.arrived(bytes);
+        }
+        Ok(answer)
     }
 
     async fn call_local(

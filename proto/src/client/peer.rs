@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// How a connection reaches its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +70,8 @@ pub(super) struct Peer {
     pub(super) untried: AtomicBool,
     /// When the small connection was last dialled on demand.
     pub(super) dialled_at: Mutex<Option<Duration>>,
+    /// When the bulk connection was lost. `None` once the peer's host has refused a new one.
+    pub(super) lost_at: Mutex<Option<Instant>>,
 }
 
 impl Peer {
@@ -83,6 +86,7 @@ impl Peer {
             retry: Notify::new(),
             untried: AtomicBool::new(true),
             dialled_at: Mutex::new(None),
+            lost_at: Mutex::new(None),
         })
     }
 

@@ -2,6 +2,7 @@
 
 use super::peer::Peer;
 use crate::bridge::Bridge;
+use crate::flow::Flow;
 use crate::handler::Handler;
 use crate::hello::{Member, Role};
 use crate::limits::Limits;
@@ -28,6 +29,7 @@ pub(super) struct Inner {
     pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     pub(super) local: ArcSwapOption<LocalHandler>,
     pub(super) bridge: Arc<Bridge>,
+    pub(super) flow: Arc<Flow>,
     /// On a storage node: hands its server the connections that it opened for callers at bridges.
     pub(super) callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
     /// What is left of [`Limits::padding`].

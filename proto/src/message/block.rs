@@ -1,7 +1,7 @@
 //! Blocks. The bytes travel as the call's body: the block's envelope (`common::block`), as stored.
 
-use super::message;
 use super::table::{RowBytes, WriteRows, WriteRowsReply, seal_write};
+use super::{Message as _, message};
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::Keys;
 use hayloft_common::hash::Hash;
@@ -174,6 +174,10 @@ fn seal_after_block(request: &WriteAfterBlock, keys: &Keys) -> Result<Option<Wri
     let (block, stored_on) = (request.block, request.stored_on.clone());
     Ok(seal_write(&request.write, keys)?.map(|write| WriteAfterBlock { write, block, stored_on }))
 }
+
+/// The calls that transfer a block. They last as long as their connection makes progress.
+pub const TRANSFERS: [u16; 5] =
+    [PutBlock::METHOD, PassBlock::METHOD, PutWhole::METHOD, GetBlock::METHOD, GetSlice::METHOD];
 
 message!(PutBlock => (), 20, Bulk, epoch: true, from: Layout);
 message!(ReferBlocks => ReferBlocksReply, 21, Small, epoch: true, from: Gateways);

@@ -8,6 +8,7 @@ pub mod block;
 pub mod bridge;
 pub mod cas;
 pub mod feed;
+pub mod flow;
 pub mod k2v;
 pub mod membership;
 mod newer;

@@ -46,6 +46,8 @@ use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
 const MAX_REFERENCES: usize = 1024;
 /// Backoff between attempts to relay a block to a node.
 const PASS_AGAIN: BackOff = BackOff { first: Duration::from_millis(50), longest: CALL_DEADLINE };
+/// A block is not relayed if it would wait longer than this for this node's link. The gateway then tries another site.
+const MAX_RELAY_BACKLOG: Duration = Duration::from_secs(10);
 /// The maximum number of blocks in one `HaveBlocks` request.
 const MAX_ASKED: usize = 4096;
 
@@ -54,9 +56,7 @@ type PutLock<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 impl Service {
     pub(super) async fn put_block(&self, request: Request<PutBlock>) -> Answer {
         let Request { epoch, message: mut put, body, peer, .. } = request;
-        self.check_put(&put)?;
-        let arrival = self.begin_arrival(peer, &mut put)?;
-        let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
+        let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         self.keep_block(epoch, put, None, envelope, arrival).await?;
         reply(&())
     }
@@ -64,23 +64,31 @@ impl Service {
     pub(super) async fn put_whole(&self, request: Request<PutWhole>) -> Answer {
         let Request { epoch, message: PutWhole { put, write }, body, peer, .. } = request;
         self.check_put(&put)?;
-        let feed = self.check_write(peer, &write.rows, &write.events)?;
+        let began = self.node.env.now();
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
+        if self.node.env.now().saturating_sub(began) > CALL_DEADLINE {
+            return Err(RpcError::Overloaded {
+                what: "the block took too long to bring rows with it".into(),
+            });
+        }
+        // After the body, because key rotation relies on a commit within one deadline of this check.
+        let feed = self.check_write(peer, &write.rows, &write.events)?;
         let put = PutBlock { write: None, ..put };
         reply(&self.keep_block(epoch, put, Some((write, feed)), envelope, None).await?)
     }
 
-    /// As [`Service::put_block`], and also relays the block to the nodes in `others` if the memory budget allows. The reply does not wait
+    /// As [`Service::put_block`], and also relays the block to the nodes in `others` if its memory and link allow. The reply does not wait
     /// for the relays.
     pub(super) async fn pass_block(&self, request: Request<PassBlock>) -> Answer {
         let Request { epoch, message: PassBlock { mut put, others }, body, left, peer } = request;
+        let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         let until = self.node.env.now() + left;
-        self.check_put(&put)?;
-        let arrival = self.begin_arrival(peer, &mut put)?;
-        let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
-        let room = self.passed_on.clone().try_acquire_many_owned(envelope.len() as u32);
-        let passes = room.is_ok();
-        if let Ok(room) = room {
+        let pool = self.node.control.cluster.pool();
+        let keeps_up = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
+        let room =
+            self.passed_on.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
+        let passes = room.is_some();
+        if let Some(room) = room {
             // Only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
@@ -92,6 +100,22 @@ impl Service {
         }
         self.keep_block(epoch, put, None, envelope, arrival).await?;
         reply(&PassBlockReply { passes })
+    }
+
+    /// Checks a put and awaits its block. Leaves rows in `put` only if this node is to stage them.
+    async fn receive_block(
+        &self,
+        peer: NodeId,
+        put: &mut PutBlock,
+        body: Body,
+    ) -> Result<(Bytes, Option<Arrival>), RpcError> {
+        self.check_put(put)?;
+        let (arrival, began) = (self.begin_arrival(peer, put)?, self.node.env.now());
+        let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
+        // Only a block may be slow. Rows keep their deadline, which key rotation counts from their last check.
+        let is_prompt = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
+        put.write.take_if(|write| !is_prompt || self.check_write(peer, &write.rows, &write.events).is_err());
+        Ok((envelope, arrival))
     }
 
     fn check_put(&self, put: &PutBlock) -> Result<(), RpcError> {
@@ -329,8 +353,7 @@ impl Service {
     }
 }
 
-/// Relays a block to a node, and retries transient errors. Gives up at `until`, the deadline of the original request, so that the relayed
-/// copy cannot arrive later than a direct one could.
+/// Relays a block to a node, and retries transient errors. No attempt starts after `until`.
 async fn pass_on(
     cluster: &Arc<Cluster>,
     epoch: u64,
@@ -340,10 +363,9 @@ async fn pass_on(
     until: Duration,
 ) {
     for tries in 1.. {
+        let body = Body::from(envelope.clone());
+        let Err(error) = cluster.call_at(epoch, node, put, body, CALL_DEADLINE).await else { return };
         let left = until.saturating_sub(cluster.env().now());
-        let Err(error) = cluster.call_at(epoch, node, put, Body::from(envelope.clone()), left).await else {
-            return;
-        };
         let pause = PASS_AGAIN.wait(tries);
         if !error.is_transient() || left <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");

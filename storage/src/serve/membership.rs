@@ -116,6 +116,9 @@ impl Service {
     }
 
     pub(super) async fn announce_gateway(&self, request: Request<AnnounceGateway>) -> Answer {
+        if let Some(zone) = request.message.info.zone.clone() {
+            self.node.control.cluster.pool().flow().set_gateway_zone(request.peer, zone);
+        }
         self.gateways.record(request.message, self.node.env.now());
         reply(&())
     }

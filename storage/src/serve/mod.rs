@@ -8,6 +8,7 @@ mod bridge;
 mod cas;
 mod collect;
 mod feed;
+mod flow;
 mod k2v;
 mod membership;
 mod operate;
@@ -192,6 +193,9 @@ answers! {
         AnnounceGateway => announce_gateway,
         ListGateways => list_gateways,
         SyncRoster => sync_roster,
+    }
+    flow {
+        ReportUsage => report_usage,
     }
     bridge {
         AwaitCallers => await_callers,

@@ -29,15 +29,16 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::limits::MAX_BLOCK_SIZE;
+use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
 use hayloft_common::schema::{TableId, place_of_block};
 use hayloft_common::throttle::BandwidthLimiter;
-use hayloft_common::window::Window;
+use hayloft_common::times::TRANSFER_LIFETIME;
 use hayloft_common::{block, fragment};
 use hayloft_proto::body::Body;
-use hayloft_proto::distance::{self, Direction::Read};
+use hayloft_proto::distance;
 use hayloft_proto::fanout::FanoutError;
-use hayloft_proto::fetch;
+use hayloft_proto::fetch::{self, Length};
+use hayloft_proto::flow::Direction::Download;
 use hayloft_proto::message::block::ReportBlock;
 use hayloft_proto::message::operate::BlockErrorInfo;
 use parking_lot::Mutex;
@@ -58,8 +59,6 @@ const MAX_WAITING: usize = 300_000;
 /// Fetches are weighed in units of this many bytes, blocks of unknown size as if they had the usual one.
 const FETCH_UNIT_BYTES: u64 = UNIT_BYTES as u64;
 const ASK_DEADLINE: Duration = Duration::from_secs(10);
-/// Longest time for one block: all sources asked in turn, and a slow line.
-const FETCH_DEADLINE: Duration = Duration::from_mins(2);
 /// How long blocks are fetched in the order of the others' disks before the queue has its turn again.
 const IN_ORDER: Duration = Duration::from_secs(10);
 /// Memory for blocks that are in flight or wait for the disk, to share its syncs, in multiples of the minimum window.
@@ -81,9 +80,8 @@ struct State {
     /// Blocks without live reference, and when they were queued: they need no second look before their time.
     waiting: BTreeMap<Hash, u64>,
     bandwidth: BandwidthLimiter,
-    window: Arc<Window>,
     /// Usual length of a block, for those whose length is unknown.
-    usual: u64,
+    usual: Option<u64>,
     /// The nodes that read ahead for this one.
     sources: Vec<Source>,
     /// Whether the others were asked to read ahead in this pass over the queue.
@@ -297,7 +295,7 @@ impl Resync {
         // the other node nor the syncs here bound the rate.
         let room = (background.settings.resync_parallel.max(1) as u64 * (1 << 20)) / FETCH_UNIT_BYTES;
         let most = room as usize;
-        let window = FetchWindow::new(&self.0.lock().window, most);
+        let window = FetchWindow::new(most);
         let (window, memory) = (&window, &Semaphore::new(STORING * most));
         // No task is taken before there is memory for it: so nobody reads further ahead than is fetched.
         let admitted = tasks.filter_map(|task| async move {
@@ -308,12 +306,10 @@ impl Resync {
             Some((task, units, memory.acquire_many(units).await.ok()?))
         });
         let done = admitted.map(|(task, units, memory)| async move {
-            let mut slot = window.acquire(units).await?;
+            let slot = window.acquire(units).await?;
             self.wait_for_bandwidth(background).await;
-            let node = &background.node;
-            slot.begin(distance::round_trip(&node.control.cluster, &task.block, Read), node.env.now());
             let fetched = tokio::time::timeout(
-                FETCH_DEADLINE,
+                TRANSFER_LIFETIME,
                 self.fetch(background, task.block, None, Some((slot, memory)), report),
             )
             .await;
@@ -336,13 +332,17 @@ impl Resync {
         let node = &background.node;
         let open = |envelope: Bytes| block::open(&envelope, &wanted, MAX_BLOCK_SIZE).map(|_| envelope);
         let own = own_fragment(node, wanted).await?;
-        let found = fetch::block(&node.control.cluster, wanted, MAX_STORED_BLOCK, own, open).await;
+        let cluster = &node.control.cluster;
+        let expected = permits.as_ref().map_or(DEFAULT_BLOCK_SIZE, |(slot, _)| slot.bytes());
+        let found =
+            fetch::block(cluster, wanted, Length { expected, max: MAX_STORED_BLOCK }, own, open).await;
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
         let (slot, memory) = permits.unzip();
         if let Some(slot) = slot {
-            slot.delivered(found.value.len(), node.env.now());
+            let round_trip = distance::round_trip(cluster, &wanted, Download).unwrap_or_default();
+            slot.delivered(cluster.pool().flow().window(Download).allowance(round_trip));
         }
         if !found.bad.is_empty() {
             tell_of_bad_copies(node, wanted, found.bad);
@@ -356,7 +356,7 @@ impl Resync {
     }
 
     fn usual(&self) -> u64 {
-        self.0.lock().usual
+        self.0.lock().usual.unwrap_or(DEFAULT_BLOCK_SIZE as u64)
     }
 
     async fn wait_for_bandwidth(&self, background: &Arc<Background>) {
@@ -377,7 +377,7 @@ impl Resync {
     fn use_bandwidth(&self, background: &Arc<Background>, bytes: u64) {
         let node = &background.node;
         let mut state = self.0.lock();
-        state.usual = (state.usual * 7 + bytes) / 8;
+        state.usual = Some(state.usual.map_or(bytes, |usual| (usual * 7 + bytes) / 8));
         if let Some(rate) = background.settings.resync_bandwidth {
             state.bandwidth.record(node.env.now(), bytes, rate);
         }

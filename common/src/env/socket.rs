@@ -1,0 +1,107 @@
+//! A TCP connection, and a handle for changing its options after TLS or HTTP has taken the stream.
+
+use parking_lot::Mutex;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// Keep-alives only free the connections of peers that have vanished. Every protocol has shorter timeouts of its own, such as
+/// `body_timeout`, which the kernel must not preempt: it gives up after 2 + 8 × 1 minutes.
+const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_mins(2))
+    .with_interval(Duration::from_mins(1))
+    .with_retries(8);
+/// The unsent bytes that the kernel takes on a bulk connection. The rest waits in the process, where it can be overtaken or cancelled.
+const MAX_UNSENT_BYTES: u32 = 256 << 10;
+/// Linux's option, since 5.14, for which buffers are exempt from automatic tuning.
+const SO_BUF_LOCK: libc::c_int = 72;
+
+/// The options of a connection. They only affect speed, so failures are logged. It does nothing once the connection is closed, or if that is
+/// not TCP.
+#[derive(Clone, Debug, Default)]
+pub struct Socket(Weak<Mutex<TcpStream>>);
+
+impl Socket {
+    /// For a connection that carries blocks. BBR keeps its estimate of the link over pauses, where other algorithms begin again with
+    /// ten segments. It would spread out small requests that follow a pause, so other connections do not get it.
+    pub fn tune_for_bulk(&self) {
+        self.set("BBR congestion control", |socket| socket.set_tcp_congestion(b"bbr"));
+        self.set("the limit of unsent bytes", |socket| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));
+    }
+
+    /// Bounds what the peer can send before it is read. `None` lets the kernel size the buffer again.
+    pub fn limit_receive_buffer(&self, bytes: Option<usize>) {
+        self.set("the receive buffer", |socket| match bytes {
+            Some(bytes) => socket.set_recv_buffer_size(bytes),
+            // An older kernel gets the largest fixed size that it allows.
+            None => unlock_buffers(socket).or_else(|_| socket.set_recv_buffer_size(i32::MAX as usize / 2)),
+        });
+    }
+
+    fn set(&self, option: &str, set: impl FnOnce(&SockRef<'_>) -> io::Result<()>) {
+        if let Some(stream) = self.0.upgrade()
+            && let Err(error) = set(&SockRef::from(&*stream.lock()))
+        {
+            tracing::debug!(option, %error, "cannot set a socket option");
+        }
+    }
+}
+
+fn unlock_buffers(socket: &SockRef<'_>) -> io::Result<()> {
+    let locks: libc::c_int = 0;
+    let (value, length) = ((&raw const locks).cast(), size_of_val(&locks) as libc::socklen_t);
+    #[expect(unsafe_code, reason = "the socket is open, and the call reads `length` bytes of a live integer")]
+    let result =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, value, length) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Sets the options that every connection has.
+pub(super) fn open(stream: TcpStream) -> io::Result<(Box<SharedStream>, Socket)> {
+    stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
+    let stream = Arc::new(Mutex::new(stream));
+    let socket = Socket(Arc::downgrade(&stream));
+    Ok((Box::new(SharedStream(stream)), socket))
+}
+
+/// Shared with its [`Socket`] by a lock, because a duplicated descriptor would keep the connection open.
+pub(super) struct SharedStream(Arc<Mutex<TcpStream>>);
+
+impl AsyncRead for SharedStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for SharedStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,111 @@
+//! The blocks in flight to or from one peer, and how fast that peer has been with them.
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The weight that earlier blocks keep with each new one.
+const MEMORY: f64 = 0.75;
+/// An idle peer's speed is forgotten after this long, so that a slow one is tried again.
+const SPEED_LIFETIME: Duration = Duration::from_mins(1);
+/// Less than this measures latency, not speed.
+const MIN_MEASURED_BYTES: f64 = 256.0 * 1024.0;
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    queued: usize,
+    /// When a block last arrived, or the queue began.
+    since: Option<Instant>,
+    arrived_at: Option<Instant>,
+    /// Decaying sums of the bytes that arrived, and of the time that they took.
+    bytes: f64,
+    seconds: f64,
+}
+
+impl State {
+    fn time_for(&self, bytes: usize) -> Option<Duration> {
+        let is_current = self.queued > 0 || self.since?.elapsed() < SPEED_LIFETIME;
+        (is_current && self.bytes >= MIN_MEASURED_BYTES)
+            .then(|| Duration::from_secs_f64(self.seconds * bytes as f64 / self.bytes))
+    }
+}
+
+/// A block that counts as queued until it is dropped.
+pub(crate) struct Queued {
+    backlog: Arc<Backlog>,
+    bytes: usize,
+}
+
+impl Backlog {
+    pub(crate) fn add(self: &Arc<Self>, bytes: usize) -> Queued {
+        let mut state = self.0.lock();
+        if state.queued == 0 {
+            if state.since.is_some_and(|since| since.elapsed() >= SPEED_LIFETIME) {
+                *state = State::default();
+            }
+            state.since = Some(Instant::now());
+        }
+        state.queued += bytes;
+        Queued { backlog: self.clone(), bytes }
+    }
+
+    /// How long the peer has lately needed for so many bytes. `None` if that is unknown.
+    pub(crate) fn time_for(&self, bytes: usize) -> Option<Duration> {
+        self.0.lock().time_for(bytes)
+    }
+
+    /// As [`Backlog::time_for`], if a block has arrived since `then`.
+    pub(crate) fn time_since(&self, then: Instant, bytes: usize) -> Option<Duration> {
+        let state = self.0.lock();
+        state.time_for(bytes).filter(|_| state.arrived_at > Some(then))
+    }
+
+    /// When further `bytes` would probably have arrived. A peer that has delivered nothing for long is expected to take as long again.
+    pub(crate) fn wait_for(&self, bytes: usize) -> Duration {
+        let state = self.0.lock();
+        let stalled = state.since.filter(|_| state.queued > 0).map(|since| since.elapsed());
+        state.time_for(state.queued + bytes).max(stalled).unwrap_or_default()
+    }
+}
+
+impl Queued {
+    pub(crate) fn arrived(self, bytes: usize) {
+        let (mut state, now) = (self.backlog.0.lock(), Instant::now());
+        let took = state.since.replace(now).map(|since| now.duration_since(since)).unwrap_or_default();
+        state.arrived_at = Some(now);
+        state.bytes = state.bytes * MEMORY + bytes as f64;
+        state.seconds = state.seconds * MEMORY + took.as_secs_f64();
+    }
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        self.backlog.0.lock().queued -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::sleep;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_follows_the_queue_the_speed_and_a_stall() {
+        let (backlog, block, second) = (Arc::<Backlog>::default(), 1 << 20, Duration::from_secs(1));
+        let [first, next, last] = [(); 3].map(|()| backlog.add(block));
+        assert_eq!((backlog.time_for(block), backlog.wait_for(block)), (None, Duration::ZERO));
+        sleep(second).await;
+        first.arrived(block);
+        assert_eq!(backlog.wait_for(block), 3 * second);
+        sleep(9 * second).await;
+        assert_eq!(backlog.wait_for(block), 9 * second);
+        drop((next, last));
+        assert_eq!(backlog.wait_for(block), second);
+        sleep(SPEED_LIFETIME).await;
+        assert_eq!(backlog.time_for(block), None);
+    }
+}

@@ -1,0 +1,61 @@
+//! When a connection last moved the bytes of a transfer, and the timeout that counts from then.
+
+use hayloft_common::times::TRANSFER_LIFETIME;
+use parking_lot::Mutex;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Debug, Default)]
+pub(crate) struct Progress(Mutex<Option<Instant>>);
+
+impl Progress {
+    pub(crate) fn note(&self) {
+        *self.0.lock() = Some(Instant::now());
+    }
+
+    pub(crate) fn last(&self) -> Option<Instant> {
+        *self.0.lock()
+    }
+}
+
+/// Awaits `work`. `None` if `timeout` passes without progress, or after [`TRANSFER_LIFETIME`]. `progress` tells when there last was some.
+pub(crate) async fn while_moving<T>(
+    timeout: Duration,
+    progress: impl Fn() -> Option<Instant>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let (began, mut work) = (Instant::now(), pin!(work));
+    let (mut deadline, latest) = (began + timeout, began + TRANSFER_LIFETIME.max(timeout));
+    loop {
+        if let Ok(result) = tokio::time::timeout_at(deadline, &mut work).await {
+            return Some(result);
+        }
+        deadline = (progress()? + timeout).min(latest);
+        if deadline <= Instant::now() {
+            return None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_timeout_counts_from_the_last_progress_up_to_the_lifetime() {
+        let second = Duration::from_secs(1);
+        for (moves_for, fails_after) in [(0, 20 * second), (50, 70 * second), (5000, TRANSFER_LIFETIME)] {
+            let (progress, began) = (Progress::default(), Instant::now());
+            let work = async {
+                for _ in 0..moves_for {
+                    tokio::time::sleep(second).await;
+                    progress.note();
+                }
+                std::future::pending::<()>().await;
+            };
+            assert_eq!(while_moving(20 * second, || progress.last(), work).await, None);
+            assert_eq!(began.elapsed(), fails_after);
+        }
+    }
+}

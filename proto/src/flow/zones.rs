@@ -1,0 +1,59 @@
+//! Which peers are in another zone. A peer whose zone is unknown counts as remote, so that it cannot escape a limit.
+
+use hayloft_common::id::NodeId;
+use std::collections::BTreeMap;
+
+/// Gateways get a new ID at each start. Those that still run announce themselves again.
+const MAX_GATEWAYS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct Zones {
+    own: Option<String>,
+    /// The zone of all storage nodes, if they have only one. Members without a zone are taken to be there.
+    only: Option<String>,
+    nodes: BTreeMap<NodeId, String>,
+    gateways: BTreeMap<NodeId, String>,
+}
+
+impl Zones {
+    pub(super) fn set_nodes(&mut self, own: Option<&str>, nodes: BTreeMap<NodeId, String>) {
+        self.only = nodes.values().next().filter(|first| nodes.values().all(|zone| zone == *first)).cloned();
+        self.own = own.map(str::to_owned).or_else(|| self.only.clone());
+        self.nodes = nodes;
+    }
+
+    pub(super) fn set_gateway(&mut self, gateway: NodeId, zone: String) {
+        if self.gateways.len() >= MAX_GATEWAYS {
+            self.gateways.clear();
+        }
+        self.gateways.insert(gateway, zone);
+    }
+
+    pub(super) fn is_storage_node(&self, peer: NodeId) -> bool {
+        self.nodes.contains_key(&peer)
+    }
+
+    pub(super) fn is_remote(&self, peer: NodeId) -> bool {
+        let zone = self.nodes.get(&peer).or_else(|| self.gateways.get(&peer)).or(self.only.as_ref());
+        zone.is_none() || zone != self.own.as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_peers_that_are_known_to_share_the_zone_are_free() {
+        let [near, far, gateway] = [1, 2, 3].map(|n| NodeId([n; 32]));
+        let remote = |zones: &Zones| [near, far, gateway].map(|peer| zones.is_remote(peer));
+        let mut zones = Zones::default();
+        assert_eq!(remote(&zones), [true; 3]);
+        zones.set_nodes(None, [(near, "a".into()), (far, "a".into())].into());
+        assert_eq!(remote(&zones), [false; 3]);
+        zones.set_nodes(Some("a"), [(near, "a".into()), (far, "b".into())].into());
+        assert_eq!(remote(&zones), [false, true, true]);
+        zones.set_gateway(gateway, "a".into());
+        assert_eq!(remote(&zones), [false, true, false]);
+    }
+}

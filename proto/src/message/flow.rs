@@ -1,0 +1,22 @@
+//! How the processes of one machine share its rate limits.
+
+use super::message;
+use crate::flow::Usage;
+use serde::{Deserialize, Serialize};
+
+/// A gateway tells the node on its machine what it has sent to other zones, and received from them, since its last report. Nodes before 0.4
+/// do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportUsage {
+    pub upload: Usage,
+    pub download: Usage,
+}
+
+/// How long the gateway must pause for the machine to stay within its limits.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    pub upload_micros: u64,
+    pub download_micros: u64,
+}
+
+message!(ReportUsage => Pause, 120, Small, epoch: false, from: Gateways);
