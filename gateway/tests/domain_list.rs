@@ -73,6 +73,7 @@ proptest! {
                 store.set_stale(replica, 110);
             }
             store.set_page(page);
+            store.set_old(0, seed % 5 == 0);
             let (gateway, bucket) = (gateway(&store), bucket(shards));
             let mut keys = BTreeSet::new();
             for (key, live) in ops {

@@ -18,6 +18,7 @@ mod domain_quotas;
 mod domain_references;
 mod domain_shards;
 mod domain_support;
+mod domain_tombstones;
 mod domain_versions;
 mod domain_windows;
 mod k2v_items;

@@ -89,11 +89,11 @@ impl Handler for Node {
             }
             WriteRows::METHOD => encode(&self.write(decode_request::<WriteRows>(&call.head)?.message)?),
             ReadRow::METHOD => encode(&ReadRowReply { row }),
-            ReadRange::METHOD => encode(&ReadRangeReply { rows, next: None }),
+            ReadRange::METHOD => encode(&ReadRangeReply { rows, next: None, omitted: Vec::new() }),
             ListKeys::METHOD => {
                 let witness = row.unwrap().into_vec();
                 let entries = vec![ListEntry::Prefix { prefix: "dir/".into(), witness }];
-                encode(&ListKeysReply { entries, next: None })
+                encode(&ListKeysReply { entries, next: None, omitted: Vec::new() })
             }
             PrepareRow::METHOD => encode(&PrepareRowReply {
                 reply: Prepared::Promised { settled: true },
@@ -357,6 +357,7 @@ async fn a_forged_row_is_left_out_of_a_list_of_keys_but_fails_a_list_of_data() {
         from: Vec::new(),
         to: None,
         limit: 10,
+        omit: 0,
     };
     let row = access_key("key");
     nodes[0].hold(vec![codec::encode(&access_key("forged")), codec::encode(&sealed(&roster, row.clone()))]);
@@ -384,6 +385,7 @@ async fn a_common_prefix_needs_a_witness_below_it_and_must_be_below_the_requeste
             from: Vec::new(),
             limit: 10,
             tombstones: false,
+            omit: 0,
         };
         nodes[0].hold(vec![codec::encode(&sealed(&roster, row))]);
         assert_eq!(call(&cluster, &nodes[0], list).await.is_ok(), is_accepted, "{prefix} {witness}");

@@ -68,7 +68,16 @@ fn short(row: &ObjectRow) -> Vec<u8> {
 fn ask(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
     let partition_key = row("x", Slot::Null, true).partition_key();
     let (prefix, delimiter) = (prefix.to_owned(), delimiter.map(str::to_owned));
-    ListKeys { table: TableId::Object, partition_key, prefix, delimiter, from, limit, tombstones: false }
+    ListKeys {
+        table: TableId::Object,
+        partition_key,
+        prefix,
+        delimiter,
+        from,
+        limit,
+        tombstones: false,
+        omit: 0,
+    }
 }
 
 /// The definition: walk all rows in order.
@@ -191,6 +200,7 @@ proptest! {
                 from: from.clone(),
                 to: to.clone().map(serde_bytes::ByteBuf::from),
                 limit,
+omit: 0,
             };
             let mut seen = Vec::new();
             loop {

@@ -17,16 +17,17 @@
 //! confirmed up to the first live one.
 //!
 //! A page takes one round trip if the nodes agree, and one more if they disagree about a prefix. It takes more if
-//! tombstones or the nodes' page limits leave it short.
+//! tombstones or the nodes' page limits leave it short; their number grows with the logarithm of the tombstones.
 
-use super::shard_reads::{Round, ShardReads};
+use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{
     ListRequest, ListStart, ListUploads, Listed, Listing, ObjectEntry, UploadEntry, UploadStart,
 };
 use super::{Objects, checksums};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
-use crate::limits::{LIST_MAX_ROUNDS, LIST_MIN_READ};
+use crate::limits::{FAN_OUT, LIST_MAX_ROUNDS, LIST_MIN_READ};
+use crate::rows::omitted::{MergedRange, ReadSize};
 use crate::rows::read::{Reading, Seen};
 use crate::rows::{all, decode};
 use crate::store::Replies;
@@ -109,11 +110,11 @@ struct Page<R> {
 
 /// The merged replies of a quorum, before their disagreements are resolved.
 struct Merged<R> {
-    rows: BTreeMap<Vec<u8>, Seen<R>>,
+    range: MergedRange<R>,
     /// The common prefixes that exist or may exist.
     groups: BTreeMap<String, Verdict>,
-    /// The merge is complete below this sort key. `None` if every reply reached the end.
-    bound: Option<Vec<u8>>,
+    /// The most tombstones that one reply has under common prefixes.
+    rolled_up: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -161,6 +162,7 @@ impl Group<'_> {
 fn merge_pages<R: ListedRow>(
     query: &Query,
     reading: Reading,
+    (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
 ) -> Result<Merged<R>, DomainError> {
     let count = replies.all.len();
@@ -201,13 +203,21 @@ fn merge_pages<R: ListedRow>(
             }
         }
     }
+    let mut range = MergedRange { rows, next: bound, is_cut: false };
+    if size.omit > 0 {
+        range.cut_at_disagreement(reading, from, replies, |reply| &reply.omitted);
+        groups.retain(|prefix, _| {
+            range.next.as_ref().is_none_or(|next| sort_key::prefix(prefix.as_bytes()) < *next)
+        });
+    }
+    let rolled_up = groups.values().filter_map(|group| group.tombstones.iter().map(Vec::len).max()).sum();
     let mut decided = BTreeMap::new();
     for (prefix, group) in groups {
         if let Some(verdict) = group.verdict::<R>(reading, replies.lasting)? {
             decided.insert(prefix, verdict);
         }
     }
-    Ok(Merged { rows, groups: decided, bound })
+    Ok(Merged { range, groups: decided, rolled_up })
 }
 
 /// The read position and buffered items of one index shard.
@@ -216,6 +226,7 @@ struct Cursor<R> {
     from: Vec<u8>,
     buffer: VecDeque<(Vec<u8>, Item<R>)>,
     done: bool,
+    reads: TombstoneReads,
 }
 
 pub(super) fn token_of(position: &[u8]) -> String {
@@ -294,6 +305,7 @@ impl Objects {
                 from: from.clone(),
                 buffer: VecDeque::new(),
                 done: false,
+                reads: TombstoneReads::new(),
             })
             .collect();
         // The position after the last entry returned, and the last common prefix, which several shards may report.
@@ -346,21 +358,18 @@ impl Objects {
         cursors: &mut [Cursor<R>],
         round: Round,
     ) -> Result<(), DomainError> {
-        let Round { limit, refill_below } = round;
-        let low = cursors.iter_mut().filter(|c| c.buffer.len() < refill_below && !c.done);
-        let pages = low.map(|cursor| async move {
-            let page = self.page(query, reading, &cursor.partition_key, &cursor.from, limit).await?;
+        let low: Vec<_> =
+            cursors.iter_mut().filter(|c| c.buffer.len() < round.refill_below && !c.done).collect();
+        let readers = low.len();
+        let pages = low.into_iter().map(|cursor| async move {
+            let size = cursor.reads.size(round, &cursor.from, readers);
+            let page = self.page(query, reading, cursor, size).await?;
             cursor.buffer.extend(page.items);
             match page.next {
-                Some(next) if next > cursor.from => cursor.from = next,
-                Some(_) => {
-                    return Err(DomainError::Internal(
-                        "a storage node returned a listing page that does not advance".into(),
-                    ));
-                }
+                Some(next) => cursor.from = next,
                 None => cursor.done = true,
             }
-            Ok(())
+            Ok::<_, DomainError>(())
         });
         try_join_all(pages).await?;
         Ok(())
@@ -371,10 +380,10 @@ impl Objects {
         &self,
         query: &Query,
         reading: Reading,
-        partition_key: &[u8],
-        from: &[u8],
-        limit: usize,
+        cursor: &mut Cursor<R>,
+        size: ReadSize,
     ) -> Result<Page<R>, DomainError> {
+        let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
         let replies = self
             .rows
             .store
@@ -384,17 +393,21 @@ impl Objects {
                 prefix: query.prefix.clone(),
                 delimiter: query.delimiter.clone(),
                 from: from.to_vec(),
-                limit: limit as u32,
+                limit: size.limit as u32,
                 tombstones: reading == Reading::Monotonic,
+                omit: size.omit,
             })
             .await?;
-        let Merged { rows, groups, mut bound } = merge_pages::<R>(query, reading, &replies)?;
+        let Merged { range, groups, rolled_up } = merge_pages::<R>(query, reading, (from, size), &replies)?;
+        cursor.reads.record(from, &range, rolled_up)?;
+        let MergedRange { rows, next: mut bound, .. } = range;
         let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
+        let doubts = groups.values().filter(|verdict| **verdict == Verdict::Doubt).count().min(FAN_OUT);
         let mut probes = Vec::with_capacity(groups.len());
         for (prefix, verdict) in groups {
             probes.push(async move {
                 let live = verdict == Verdict::Live
-                    || self.any_live::<R>(reading, partition_key, &prefix, from).await?;
+                    || self.any_live::<R>(reading, partition_key, &prefix, from, doubts).await?;
                 Ok::<_, DomainError>((prefix, live))
             });
         }
@@ -444,18 +457,20 @@ impl Objects {
         Ok(out)
     }
 
-    /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`.
+    /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`. `readers` such probes run at once.
     async fn any_live<R: ListedRow>(
         &self,
         reading: Reading,
         partition_key: &[u8],
         prefix: &str,
         from: &[u8],
+        readers: usize,
     ) -> Result<bool, DomainError> {
         let query = Query { prefix: prefix.to_owned(), delimiter: None };
         let mut from = sort_key::prefix(prefix.as_bytes()).max(from.to_vec());
-        let mut limit = 16;
+        let (mut round, mut reads) = (Round { limit: 16, refill_below: 1 }, TombstoneReads::new());
         loop {
+            let size = reads.size(round, &from, readers);
             let replies = self
                 .rows
                 .store
@@ -465,11 +480,14 @@ impl Objects {
                     prefix: prefix.to_owned(),
                     delimiter: None,
                     from: from.clone(),
-                    limit,
+                    limit: size.limit as u32,
                     tombstones: false,
+                    omit: size.omit,
                 })
                 .await?;
-            let Merged { mut rows, bound, .. } = merge_pages::<R>(&query, reading, &replies)?;
+            let range = merge_pages::<R>(&query, reading, (&from, size), &replies)?.range;
+            reads.record(&from, &range, 0)?;
+            let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
             let behind = rows.iter().find(|(_, seen)| seen.row.shown()).map(|(at, _)| {
                 let mut behind = at.clone();
@@ -484,10 +502,10 @@ impl Objects {
                 return Ok(true);
             }
             match behind.or(bound) {
-                Some(next) if next > from => from = next,
-                _ => return Ok(false),
+                Some(next) => from = next,
+                None => return Ok(false),
             }
-            limit = (limit * 8).min(MAX_LIST_PAGE as u32);
+            round.limit = (round.limit * 8).min(MAX_LIST_PAGE);
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use super::Objects;
 use super::list::Query;
-use super::shard_reads::{Round, ShardReads};
+use super::shard_reads::{Round, ShardReads, TombstoneReads};
 use super::types::{ListVersions, Listed, Listing, VersionEntry, VersionName, VersionStart};
 use super::version::born;
 use crate::control::types::Bucket;
@@ -32,6 +32,7 @@ struct Shard {
     from: Vec<u8>,
     rows: VecDeque<ObjectRow>,
     is_read: bool,
+    reads: TombstoneReads,
 }
 
 impl Shard {
@@ -129,6 +130,7 @@ impl Objects {
             from: from.clone(),
             rows: VecDeque::new(),
             is_read: false,
+            reads: TombstoneReads::new(),
         };
         let mut shards: Vec<Shard> = (0..bucket.row.index_shards.max(1)).map(shard).collect();
         let (mut last, mut reads) = (String::new(), ShardReads::new(shards.len(), PAGE));
@@ -178,26 +180,27 @@ impl Objects {
         round: Round,
     ) -> Result<(), DomainError> {
         let to = sort_key::after_prefix(&sort_key::prefix(query.prefix().as_bytes()));
-        let Round { limit: first_limit, refill_below } = round;
-        let lacking = shards
+        let lacking: Vec<&mut Shard> = shards
             .iter_mut()
-            .filter(|shard| !shard.has_group() || (!shard.is_read && shard.rows.len() < refill_below));
-        let reads = lacking.map(|shard| {
-            let to = to.clone();
-            async move {
-                let mut limit = first_limit;
-                loop {
-                    let (reading, from) = (Reading::of(&bucket.row), shard.from.clone());
-                    let page = self.rows.read_range(reading, &shard.partition_key, from, to.clone(), limit);
-                    let (rows, next) = page.await?;
-                    shard.rows.extend(rows);
-                    shard.is_read = next.is_none();
-                    shard.from = next.unwrap_or_default();
-                    if shard.has_group() {
-                        return Ok::<_, DomainError>(());
-                    }
+            .filter(|shard| !shard.has_group() || (!shard.is_read && shard.rows.len() < round.refill_below))
+            .collect();
+        let (reading, to, readers) = (Reading::of(&bucket.row), to.as_deref(), lacking.len());
+        let reads = lacking.into_iter().map(|shard| async move {
+            let mut round = round;
+            loop {
+                let size = shard.reads.size(round, &shard.from, readers);
+                let page = self.rows.read_page(reading, &shard.partition_key, &shard.from, to, size).await?;
+                shard.reads.record(&shard.from, &page, 0)?;
+                let is_full = page.rows.len() >= size.limit;
+                shard.rows.extend(page.rows.into_values().map(|seen| seen.row));
+                shard.is_read = page.next.is_none();
+                shard.from = page.next.unwrap_or_default();
+                if shard.has_group() {
+                    return Ok::<_, DomainError>(());
+                }
+                if is_full {
                     // One key has filled the read, so an equal share is no guide.
-                    limit = PAGE;
+                    round.limit = PAGE;
                 }
             }
         });

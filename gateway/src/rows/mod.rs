@@ -8,7 +8,9 @@
 pub(crate) mod compare_and_set;
 pub(crate) mod conditional;
 pub(crate) mod moment;
+pub(crate) mod omitted;
 pub(crate) mod precondition;
+mod range;
 pub(crate) mod read;
 mod repair;
 mod turns;

@@ -20,10 +20,9 @@ use super::{Rows, all, decode};
 use crate::error::DomainError;
 use crate::limits::FAN_OUT;
 use crate::store::{Replies, StoredRow, row_bytes};
-use hayloft_common::schema::{BucketRow, Row, TableId, place_of};
+use hayloft_common::schema::{BucketRow, Row, place_of};
 use hayloft_common::times::REPAIR_MAX_AGE;
-use hayloft_proto::message::table::{ReadRange, ReadRow};
-use std::collections::BTreeMap;
+use hayloft_proto::message::table::ReadRow;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,16 +46,23 @@ pub(crate) struct Seen<R> {
     first: Vec<u8>,
     /// The number of replies whose encoding of the row equals `first`.
     same: usize,
+    /// The number of replies that contain the row.
+    replies: usize,
 }
 
 impl<R: Row> Seen<R> {
     pub(crate) fn new(row: R, bytes: &[u8]) -> Self {
-        Self { row, first: bytes.to_vec(), same: 1 }
+        Self { row, first: bytes.to_vec(), same: 1, replies: 1 }
     }
 
     pub(crate) fn merge(&mut self, row: &R, bytes: &[u8]) {
         self.same += usize::from(self.first == bytes);
+        self.replies += 1;
         self.row.merge(row);
+    }
+
+    pub(crate) fn is_in_all(&self, replies: usize) -> bool {
+        self.replies >= replies
     }
 
     /// Whether all `replies` contain the row, byte for byte the same.
@@ -133,73 +139,6 @@ impl Rows {
             _ => {}
         }
         Ok(row)
-    }
-
-    /// Reads about `limit` rows of a range, tombstones included. Also returns the sort key to continue from, if there
-    /// are more. Rows of objects come without their details.
-    pub(crate) async fn read_range<R: Row>(
-        &self,
-        what: Reading,
-        partition_key: &[u8],
-        from: Vec<u8>,
-        to: Option<Vec<u8>>,
-        limit: usize,
-    ) -> Result<(Vec<R>, Option<Vec<u8>>), DomainError> {
-        let mut rows: Vec<R> = Vec::new();
-        let (mut from, mut again) = (from, true);
-        loop {
-            let asked = Moment::now(&self.env);
-            let replies = self
-                .store
-                .read_range(ReadRange {
-                    table: R::TABLE,
-                    partition_key: partition_key.to_vec(),
-                    from: from.clone(),
-                    to: to.clone().map(serde_bytes::ByteBuf::from),
-                    limit: (limit - rows.len()).clamp(1, 1000) as u32,
-                })
-                .await?;
-            if again && self.is_late(what, asked) {
-                again = false;
-                continue;
-            }
-            // The merge is complete only below the lowest key at which a reply stopped.
-            let next = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
-            let mut page: BTreeMap<Vec<u8>, Seen<R>> = BTreeMap::new();
-            for bytes in replies.all.iter().flat_map(|r| &r.rows) {
-                let row: R = decode(bytes)?;
-                let key = row.sort_key();
-                if next.as_ref().is_some_and(|n| key >= *n) {
-                    continue;
-                }
-                match page.get_mut(&key) {
-                    Some(have) => have.merge(&row, bytes),
-                    None => {
-                        page.insert(key, Seen::new(row, bytes));
-                    }
-                }
-            }
-            if what == Reading::Monotonic {
-                let sure = |seen: &&Seen<R>| !(replies.lasting && seen.is_agreed(replies.all.len()));
-                if R::TABLE == TableId::Object {
-                    // These rows lack their details and so cannot be written back. They are read again in full.
-                    let doubtful = page.iter().filter(|(_, seen)| sure(seen)).map(|(key, _)| key.clone());
-                    let doubtful: Vec<Vec<u8>> = doubtful.collect();
-                    for mut row in self.read_lasting::<R>(partition_key, &doubtful).await? {
-                        row.detach();
-                        page.entry(row.sort_key()).and_modify(|seen| seen.row = row);
-                    }
-                } else {
-                    let doubtful = page.values().filter(sure).map(|seen| row_bytes(&seen.row)).collect();
-                    self.write_back(asked, place_of(partition_key), doubtful).await?;
-                }
-            }
-            rows.extend(page.into_values().map(|seen| seen.row));
-            match next {
-                Some(next) if rows.len() < limit && next > from => from = next,
-                next => return Ok((rows, next)),
-            }
-        }
     }
 
     /// Reads rows of one partition in full, and writes back those that are not known to be on a write quorum. Returns

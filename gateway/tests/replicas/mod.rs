@@ -270,6 +270,11 @@ impl Replicas {
         self.state.lock().replicas[replica].dead = dead;
     }
 
+    /// Whether a replica lists like one of release 0.3.
+    pub(crate) fn set_old(&self, replica: usize, is_old: bool) {
+        self.state.lock().replicas[replica].is_old = is_old;
+    }
+
     /// Chance in 256 that the replica gets a message late.
     pub(crate) fn set_stale(&self, replica: usize, chance: u8) {
         self.state.lock().replicas[replica].stale = chance;
@@ -446,14 +451,22 @@ impl Store for Replicas {
 
     async fn read_range(&self, ask: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
         self.state.lock().read("read_range", |replica, page| {
-            replica.read_range(&ReadRange { limit: ask.limit.min(page as u32), ..ask.clone() })
+            replica.read_range(&ReadRange {
+                limit: ask.limit.min(page as u32),
+                omit: replica.omits(ask.omit, page),
+                ..ask.clone()
+            })
         })
     }
 
     async fn list_keys(&self, ask: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
         let mut state = self.state.lock();
         let replies = state.read("list_keys", |replica, page| {
-            replica.list_keys(&ListKeys { limit: ask.limit.min(page as u32), ..ask.clone() })
+            replica.list_keys(&ListKeys {
+                limit: ask.limit.min(page as u32),
+                omit: replica.omits(ask.omit, page),
+                ..ask.clone()
+            })
         })?;
         for entry in replies.all.iter().flat_map(|reply| &reply.entries) {
             state.listed_bytes += match entry {

@@ -34,6 +34,8 @@ pub(super) struct Replica {
     /// Chance in 256 to get a message late.
     pub(super) stale: u8,
     pub(super) late: VecDeque<Late>,
+    /// Sends every tombstone, as release 0.3 does.
+    pub(super) is_old: bool,
 }
 
 fn refused(error: &TablesError) -> StoreError {
@@ -48,6 +50,7 @@ impl Replica {
             blocks: BTreeMap::new(),
             dead: false,
             stale: 0,
+            is_old: false,
             late: VecDeque::new(),
         }
     }
@@ -122,6 +125,15 @@ impl Replica {
 
     pub(super) fn read_row(&self, ask: &ReadRow) -> Option<Vec<u8>> {
         self.tables.read_row(&self.engine, ask).unwrap()
+    }
+
+    /// How many of the tombstones that a request allows are omitted. Small pages also end within runs of them.
+    pub(super) fn omits(&self, allowed: u32, page: usize) -> u32 {
+        match page {
+            _ if self.is_old => 0,
+            ..100 => allowed.min(page as u32),
+            _ => allowed,
+        }
     }
 
     pub(super) fn read_range(&self, ask: &ReadRange) -> ReadRangeReply {

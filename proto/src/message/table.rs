@@ -98,6 +98,28 @@ pub struct ReadRange {
     pub to: Option<serde_bytes::ByteBuf>,
     /// Most rows to answer with; the node may answer with fewer and `next`.
     pub limit: u32,
+    /// Most tombstones that the node may leave out and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub omit: u32,
+}
+
+/// The highest `omit` that a node honours. It bounds the time that one request scans.
+pub const MAX_OMITTED: u32 = 1 << 19;
+
+/// Consecutive tombstones that a page leaves out; live rows may lie between them. Replicas with the same tombstones report the same runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OmittedRun {
+    /// The sort key of the last one.
+    #[serde(with = "serde_bytes")]
+    pub last: Vec<u8>,
+    /// The sum of their row hashes.
+    #[serde(with = "serde_bytes")]
+    pub digest: [u8; 16],
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,6 +127,9 @@ pub struct ReadRangeReply {
     pub rows: Vec<serde_bytes::ByteBuf>,
     /// The sort key to go on from; `None` when the range is exhausted.
     pub next: Option<serde_bytes::ByteBuf>,
+    /// The first row is never omitted, nor is the tombstone of an object if the page has a live version of it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<OmittedRun>,
 }
 
 /// A page of keys, for tables whose sort key begins with an escaped object key (object, upload), with what
@@ -127,6 +152,9 @@ pub struct ListKeys {
     /// it has none): they say why a prefix is not there.
     #[serde(default)]
     pub tombstones: bool,
+    /// Most tombstones that the node may leave out and report as [`OmittedRun`]s. Nodes of 0.3 and earlier ignore it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub omit: u32,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,6 +176,8 @@ pub struct ListKeysReply {
     pub entries: Vec<ListEntry>,
     /// The page is complete below this sort key; `None`: to the end. Go on from it.
     pub next: Option<serde_bytes::ByteBuf>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<OmittedRun>,
 }
 
 /// What a node counts of one index shard.

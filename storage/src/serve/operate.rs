@@ -97,6 +97,7 @@ impl Service {
                 from: Vec::new(),
                 to: None,
                 limit: MAX_REFERENCES,
+                omit: 0,
             };
             let page = tables.read_range(&*view, &ask)?;
             Ok((entry.and_then(|entry| Location::decode(&entry).ok()), page.rows))

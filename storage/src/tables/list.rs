@@ -6,10 +6,13 @@
 //! the gateway confirms the same way; a prefix with nothing but tombstones is left out. For reads that must never go
 //! back the tombstones before a witness are given too, so that the gateway sees on what nodes agree.
 //!
+//! On request, tombstones are left out and summarized instead (`omit`). They then count against that request's budget only.
+//!
 //! A page says how far it is complete. It may end early, after [`MAX_VISITED`] rows, so that no request holds
 //! a thread for long: then it may have few entries, even none, and `next` is still ahead of `from`.
 
-use super::read::PAGE_BYTES;
+use super::omit::Omitter;
+use super::read::{OBJECT, PAGE_BYTES};
 use super::stored::Stored;
 use super::{Tables, TablesError};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
@@ -17,9 +20,6 @@ use bytes::Bytes;
 use hayloft_common::schema::{TableId, sort_key};
 use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
 use serde_bytes::ByteBuf;
-
-/// How the sort key of an object's own row ends, behind the key.
-const OBJECT: &[u8] = &[0];
 
 /// Rows looked at for one page, at most.
 pub const MAX_VISITED: usize = 10_000;
@@ -50,6 +50,7 @@ impl Tables {
             tombstones: ask.tombstones,
             limit: ask.limit.max(1) as usize,
             visits_left: max_visited.max(1),
+            omitter: Omitter::new(ask.omit),
             bytes: 0,
             entries: Vec::new(),
         };
@@ -65,9 +66,10 @@ impl Tables {
                 Step::Stop
             })
         })?;
+        let omitted = lister.omitter.map(Omitter::finish).unwrap_or_default();
         match failed {
             Some(e) => Err(e),
-            None => Ok(ListKeysReply { entries: lister.entries, next }),
+            None => Ok(ListKeysReply { entries: lister.entries, next, omitted }),
         }
     }
 }
@@ -82,26 +84,38 @@ struct Lister<'a> {
     tombstones: bool,
     limit: usize,
     visits_left: usize,
+    omitter: Option<Omitter>,
     bytes: usize,
     entries: Vec<ListEntry>,
 }
 
 impl Lister<'_> {
     fn is_full(&self) -> bool {
-        self.entries.len() >= self.limit || self.visits_left == 0 || self.bytes >= PAGE_BYTES
+        self.entries.len() >= self.limit
+            || self.visits_left == 0
+            || self.bytes >= PAGE_BYTES
+            || self.omitter.as_ref().is_some_and(Omitter::is_spent)
     }
 
     fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
-        self.visits_left -= 1;
         let stored = Stored::parse(self.table, key, value)?;
         let (plain, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
             TablesError::damaged(self.table, key, "its sort key does not start with an object key")
         })?;
         if self.table == TableId::Object && slot != OBJECT {
             // Kept versions, which are listed by themselves. The next key may be thousands of rows away.
+            match &mut self.omitter {
+                Some(omitter) => omitter.count_seek(),
+                None => self.visits_left -= 1,
+            }
             let behind = range::after_prefix(&[self.base, &sort_key::whole(&plain)].concat());
             return Ok(behind.map_or(Step::Stop, Step::Seek));
         }
+        if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live) {
+            omitter.omit(key.slice(self.base.len()..), stored.hash);
+            return Ok(Step::Next);
+        }
+        self.visits_left -= 1;
         let Some(end) = self.end_of_common_prefix(&plain) else {
             self.bytes += stored.short.len();
             self.entries.push(ListEntry::Row(stored.short.to_vec()));

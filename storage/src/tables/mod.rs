@@ -24,6 +24,7 @@ pub mod key;
 pub mod leaf_index;
 pub mod list;
 mod locks;
+mod omit;
 mod overlay;
 pub mod promise;
 pub mod queue;

@@ -1,12 +1,17 @@
 //! Reading rows: one with its detail, a range without, counters. On any view, tombstones included.
 
+use super::omit::Omitter;
 use super::stored::{self, Stored};
 use super::{Tables, TablesError, counters, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
+use bytes::Bytes;
 use hayloft_common::codec;
-use hayloft_common::schema::{ObjectRow, Row, TableId};
+use hayloft_common::schema::{ObjectRow, Row, TableId, sort_key};
 use hayloft_proto::message::table::{IndexCounters, ReadCounters, ReadRange, ReadRangeReply, ReadRow};
 use serde_bytes::ByteBuf;
+
+/// How the sort key of an object's own row ends, behind the key.
+pub(super) const OBJECT: &[u8] = &[0];
 
 /// Bytes of rows after which a page ends, however many were asked for: it must fit in one reply.
 pub const PAGE_BYTES: usize = 1 << 20;
@@ -64,7 +69,11 @@ impl Tables {
     ) -> Result<ReadRangeReply, TablesError> {
         let base = self.key(&ask.partition_key, &[]).base().to_vec();
         let range = self.rows_between(&ask.partition_key, &ask.from, ask.to.as_deref().map(Vec::as_slice));
-        let mut page = Page::new(ask.table, ask.limit);
+        let mut page = Page::new(
+            ask.table,
+            ask.limit,
+            Omitter::new(ask.omit).filter(|_| direction == Direction::Forward),
+        );
         let mut last = None;
         view.scan(Space::Table(ask.table), &range, direction, &mut |key, value| {
             let sort_key = &key[base.len()..];
@@ -79,7 +88,7 @@ impl Tables {
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.take(key, value)
+            page.take(key, base.len(), value)
         })?;
         page.finish()
     }
@@ -108,35 +117,61 @@ struct Page {
     rows: Vec<ByteBuf>,
     next: Option<Vec<u8>>,
     failed: Option<TablesError>,
+    omitter: Option<Omitter>,
+    /// The last object whose tombstone was omitted: what the sort keys of its versions begin with, and the tombstone.
+    deleted: Option<(Bytes, Bytes)>,
 }
 
 impl Page {
-    fn new(table: TableId, limit: u32) -> Self {
-        Self { table, limit: limit.max(1) as usize, bytes: 0, rows: Vec::new(), next: None, failed: None }
+    fn new(table: TableId, limit: u32, omitter: Option<Omitter>) -> Self {
+        let limit = limit.max(1) as usize;
+        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, failed: None, omitter, deleted: None }
     }
 
     fn is_full(&self) -> bool {
-        self.rows.len() >= self.limit || self.bytes >= PAGE_BYTES
+        self.rows.len() >= self.limit
+            || self.bytes >= PAGE_BYTES
+            || self.omitter.as_ref().is_some_and(Omitter::is_spent)
     }
 
-    fn take(&mut self, key: &[u8], value: &bytes::Bytes) -> Step {
-        match Stored::parse(self.table, key, value) {
-            Ok(stored) => {
-                self.bytes += stored.short.len();
-                self.rows.push(ByteBuf::from(stored.short.to_vec()));
-                Step::Next
-            }
+    /// The sort key is what follows the first `base_len` bytes of `key`.
+    fn take(&mut self, key: &Bytes, base_len: usize, value: &Bytes) -> Step {
+        let stored = match Stored::parse(self.table, key, value) {
+            Ok(stored) => stored,
             Err(e) => {
                 self.failed = Some(e);
-                Step::Stop
+                return Step::Stop;
             }
+        };
+        // The first row may be the tombstone of an object whose live versions come on a later page.
+        if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
+            let at = key.slice(base_len..);
+            if self.table == TableId::Object && sort_key::split(&at).is_some_and(|(_, slot)| slot == OBJECT) {
+                self.deleted = Some((at.slice(..at.len() - OBJECT.len()), stored.short));
+            }
+            omitter.omit(at, stored.hash);
+            return Step::Next;
         }
+        // Its stamp decides which of the object's versions have taken effect.
+        if let Some((_, tombstone)) =
+            self.deleted.take().filter(|(object, _)| key[base_len..].starts_with(object))
+        {
+            self.push(&tombstone);
+        }
+        self.push(&stored.short);
+        Step::Next
+    }
+
+    fn push(&mut self, row: &[u8]) {
+        self.bytes += row.len();
+        self.rows.push(ByteBuf::from(row.to_vec()));
     }
 
     fn finish(self) -> Result<ReadRangeReply, TablesError> {
+        let omitted = self.omitter.map(Omitter::finish).unwrap_or_default();
         match self.failed {
             Some(e) => Err(e),
-            None => Ok(ReadRangeReply { rows: self.rows, next: self.next.map(ByteBuf::from) }),
+            None => Ok(ReadRangeReply { rows: self.rows, next: self.next.map(ByteBuf::from), omitted }),
         }
     }
 }

@@ -218,6 +218,7 @@ impl Upload {
                 from: from.clone(),
                 to: to.clone().map(ByteBuf::from),
                 limit: PART_PAGE,
+                omit: 0,
             };
             let (rows, next) = read_page::<PartRow>(node, place, ask).await?;
             let deleted: Vec<RowBytes> = rows.iter().filter(|row| row.is_live()).map(tombstone).collect();

@@ -118,6 +118,7 @@ pub(super) async fn drop_manifests(node: &Arc<Node>, subject: &Subject) -> Resul
             from: from.clone(),
             to: None,
             limit: MANIFEST_PAGE,
+            omit: 0,
         };
         let (rows, next) = read_page::<ManifestRow>(node, place, ask).await?;
         let live: Vec<ManifestRow> = rows.into_iter().filter(Row::is_live).collect();
