@@ -18,10 +18,13 @@ services:
     stop_grace_period: 60s
     ulimits: &ulimits
       nofile: 65536
+    environment: &environment
+      HAYLOFT_BANDWIDTH_FILE: /var/lib/hayloft-bandwidth/bandwidth.toml
     volumes:
       - ./etc/storage.toml:/etc/hayloft/storage.toml:ro
       - ./etc/rpc_secret:/etc/hayloft/rpc_secret:ro
       - ./data:/var/lib/hayloft
+      - ./bandwidth:/var/lib/hayloft-bandwidth
     healthcheck: &healthcheck
       test: [CMD, hayloft, health, --admin-url, "http://127.0.0.1:3905"]
       interval: 30s
@@ -38,8 +41,10 @@ services:
     # It lets the requests that run finish.
     stop_grace_period: 60s
     ulimits: *ulimits
+    environment: *environment
     volumes:
       - ./etc:/etc/hayloft:ro
+      - ./bandwidth:/var/lib/hayloft-bandwidth
     healthcheck:
       <<: *healthcheck
       test: [CMD, hayloft, health]

@@ -1,11 +1,13 @@
 //! The commands of `hayloft` other than the two daemons, neither of which this crate links.
 //!
-//! [`ctl`] calls the admin API of any gateway through [`client`]. [`setup`] makes this machine a member of a cluster.
+//! [`ctl`] calls the admin API of any gateway through [`client`]. [`setup`] makes this machine a member of a cluster,
+//! and [`bandwidth`] limits its traffic.
 //! [`dev`] runs a whole cluster on this machine, and
 //! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
 //! reads and writes key-value items, [`watch`] prints a bucket's events, and [`rotate_secret`] rotates the cluster secret. All of
 //! them share one HTTP client ([`http`]) and one request signer ([`sigv4`]).
 
+pub mod bandwidth;
 pub mod client;
 pub mod cluster_file;
 pub mod ctl;

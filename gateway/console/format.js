@@ -70,6 +70,17 @@ export function rounded(value) {
   return value.toLocaleString("en", { maximumFractionDigits: value < 1 ? 2 : value < 10 ? 1 : 0 });
 }
 
+/**
+ * A rate in bits, as internet providers give it.
+ * @param {number} bytesPerSecond
+ */
+export function bitRate(bytesPerSecond) {
+  const bits = bytesPerSecond * 8;
+  const [factor, unit] = bits >= 1e9 ? [1e9, "Gbit/s"] : bits >= 1e6 ? [1e6, "Mbit/s"] : [1e3, "kbit/s"];
+  const value = bits / factor;
+  return `${value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 2 : 1 })} ${unit}`;
+}
+
 /** @param {number} milliseconds */
 export function latency(milliseconds) {
   return milliseconds < 1000 ? `${rounded(milliseconds)} ms` : `${rounded(milliseconds / 1000)} s`;

@@ -1,6 +1,7 @@
 // The front page: the verdict, a picture of the cluster, its space and traffic, and work in progress.
 
 import { read } from "./api.js";
+import { bandwidthCard } from "./bandwidth.js";
 import { h, update } from "./dom.js";
 import { eventList } from "./events.js";
 import { readHealth } from "./health.js";
@@ -74,6 +75,7 @@ export async function showOverview(place) {
       !(history instanceof Error) && layoutProgress(history),
       h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
       shareCards(health),
+      !(status instanceof Error) && bandwidthCard(status),
       !(status instanceof Error) && repairProgress(status.nodes),
     );
   };

@@ -5,6 +5,7 @@ use crate::daemon;
 use crate::http::tls::{Tls, TlsFiles};
 use clap::Parser;
 use hayloft_common::config::GatewayConfig;
+use hayloft_common::config::bandwidth::{self, Schedule};
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
 use hayloft_proto::identity::Identity;
@@ -71,7 +72,9 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let loaded = GatewayConfig::open(&arguments.config)?;
     allow_many_connections();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let bandwidth_file = bandwidth::path(loaded.config.bandwidth_file.as_deref(), &arguments.config);
     if arguments.check {
+        Schedule::load(&bandwidth_file)?;
         runtime.block_on(check_files(&loaded.config))?;
         println!("{} is valid.", arguments.config.display());
         return Ok(());
@@ -81,7 +84,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let lines = telemetry.log_lines();
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let newest = loaded.follow(&env, move |log| lines.change(log));
-        let result = daemon::run(newest, env.clone(), stop_signal()).await;
+        let result = daemon::run(newest, bandwidth_file, env.clone(), stop_signal()).await;
         telemetry.shutdown(&env).await;
         result
     })

@@ -50,6 +50,7 @@ use hayloft_proto::secure::tls::TlsSecure;
 use hayloft_proto::trust::Trust;
 use std::future::Future;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -209,6 +210,7 @@ impl Ports {
 /// Runs a gateway as its configuration says, until `stop` is ready. It follows what can change meanwhile.
 pub async fn run(
     mut newest: watch::Receiver<Arc<GatewayConfig>>,
+    bandwidth_file: PathBuf,
     env: Env,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
@@ -233,6 +235,8 @@ pub async fn run(
     core.membership.cluster().observe(RpcMetrics::new(&metrics)?);
     let (zone, s3_addr) = (config.zone.clone(), config.s3_api.api_bind_addr.clone());
     let announcer = Announcer::new(core.env.clone(), core.membership.clone(), zone, s3_addr);
+    announcer.bandwidth.export(&metrics)?;
+    announcer.bandwidth.follow(bandwidth_file).await;
     env.spawn("announce the gateway", announcer.clone().run());
     let ports = Ports {
         env: env.clone(),
@@ -289,6 +293,17 @@ pub async fn run(
         env.spawn("acme", acme.run(ports.stop.clone()));
     }
     service::ready();
+    start_watchdog(&env);
+    stop.await;
+    tracing::info!("stopping");
+    service::stopping();
+    ports.stop.cancel();
+    ports.running.close();
+    tokio::join!(ports.running.wait(), delivery.stop());
+    Ok(())
+}
+
+fn start_watchdog(env: &Env) {
     if let Some(interval) = service::watchdog() {
         env.spawn("watchdog", async move {
             loop {
@@ -297,13 +312,6 @@ pub async fn run(
             }
         });
     }
-    stop.await;
-    tracing::info!("stopping");
-    service::stopping();
-    ports.stop.cancel();
-    ports.running.close();
-    tokio::join!(ports.running.wait(), delivery.stop());
-    Ok(())
 }
 
 /// Starts lifecycle rules, migrations, the event log, health alerts, notifications and replication.

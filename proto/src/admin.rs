@@ -5,6 +5,7 @@
 //! The comments on these types are published in the OpenAPI document (see [`openapi`]).
 
 mod access;
+mod bandwidth;
 mod encryption;
 mod event;
 mod feed;
@@ -23,6 +24,7 @@ mod token;
 mod website;
 
 pub use access::*;
+pub use bandwidth::*;
 pub use encryption::*;
 pub use event::*;
 pub use feed::*;
@@ -195,6 +197,9 @@ pub struct ClusterStatus {
     /// *Extension*: what is due after machines have joined or were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub next_steps: Vec<NextStep>,
+    /// *Extension*: the traffic between zones, its limits, and how long each zone needs to catch up.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bandwidth: Vec<ZoneBandwidth>,
 }
 
 /// A storage node.

@@ -3,7 +3,9 @@
 //! Gateways do not talk to each other. Each announces itself to the storage nodes, which keep a [`Directory`] in memory, and any
 //! gateway can read it there. It is for display only: no decision depends on it.
 
-use crate::message::membership::{AnnounceGateway, GatewayInfo, GatewayRecord, TrafficSamples};
+use crate::message::membership::{
+    AnnounceGateway, BandwidthReport, GatewayInfo, GatewayRecord, TrafficSamples,
+};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,11 +36,16 @@ struct Entry {
     info: GatewayInfo,
     heard: Duration,
     traffic: TrafficSamples,
+    bandwidth: Option<BandwidthReport>,
 }
 
 impl Directory {
     /// Records an announcement. `now` is monotonic time.
-    pub fn record(&self, AnnounceGateway { info, traffic: samples }: AnnounceGateway, now: Duration) {
+    pub fn record(
+        &self,
+        AnnounceGateway { info, traffic: samples, bandwidth }: AnnounceGateway,
+        now: Duration,
+    ) {
         let mut entries = self.0.lock();
         let mut traffic = entries.remove(&info.key()).map(|entry| entry.traffic).unwrap_or_default();
         merge_samples(&mut traffic, samples);
@@ -48,7 +55,7 @@ impl Directory {
         {
             entries.remove(&oldest);
         }
-        entries.insert(info.key(), Entry { info, heard: now, traffic });
+        entries.insert(info.key(), Entry { info, heard: now, traffic, bandwidth });
     }
 
     /// The gateways that were heard from within [`RETENTION`].
@@ -59,6 +66,7 @@ impl Directory {
             info: entry.info.clone(),
             silent_secs: now.saturating_sub(entry.heard).as_secs(),
             traffic: if with_traffic { entry.traffic.clone() } else { TrafficSamples::new() },
+            bandwidth: entry.bandwidth,
         };
         entries.values().map(record).collect()
     }
@@ -95,6 +103,7 @@ mod tests {
         AnnounceGateway {
             info,
             traffic: [(step, RequestTotals { requests, ..RequestTotals::default() })].into(),
+            bandwidth: None,
         }
     }
 

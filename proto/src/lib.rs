@@ -15,6 +15,7 @@ pub const PROTOCOL_MAX: u16 = 2;
 pub mod admin;
 pub mod agree;
 mod answerer;
+pub mod bandwidth;
 pub mod body;
 pub mod bridge;
 mod caller;

@@ -63,6 +63,7 @@ fn messages_and_replies_keep_their_form() {
         membership::AnnounceGateway,
         membership::ListGateways,
         membership::SyncRoster,
+        membership::ReadBandwidth,
         operate::ListWorkers,
         operate::ReadVariables,
         operate::SetVariable,

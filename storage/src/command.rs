@@ -5,6 +5,7 @@ use crate::daemon::{self, Accepted};
 use crate::data_disks::Rebuilt;
 use clap::{Parser, Subcommand};
 use hayloft_common::config::StorageConfig;
+use hayloft_common::config::bandwidth::{self, Schedule};
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
 use std::path::{Path, PathBuf};
@@ -68,8 +69,10 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::keep_private();
     let loaded = StorageConfig::open(&arguments.config)?;
     let config = loaded.config.clone();
+    let bandwidth_file = bandwidth::path(config.bandwidth_file.as_deref(), &arguments.config);
     if arguments.check {
         anyhow::ensure!(arguments.command.is_none(), "--check cannot be combined with a subcommand");
+        Schedule::load(&bandwidth_file)?;
         return check(&config, &arguments.config);
     }
     if arguments.print_node_id {
@@ -87,7 +90,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
             None => {
                 let lines = telemetry.log_lines();
                 let newest = loaded.follow(&env, move |log| lines.change(log));
-                daemon::run(newest, env.clone(), stop_signal()).await
+                daemon::run(newest, bandwidth_file, env.clone(), stop_signal()).await
             }
             Some(Command::RebuildIndex) => rebuild_index(&config, &env).await,
             Some(Command::AcceptDisk { path }) => accept_disk(&config, path),

@@ -62,6 +62,7 @@ use hayloft_proto::secure::{Secure, local_socket_name};
 use hayloft_proto::server::{self, Server};
 use hayloft_proto::trust::{Trust, cluster_of};
 use std::future::Future;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -473,6 +474,7 @@ fn block_config(config: &StorageConfig) -> BlockConfig {
 /// Runs a storage node as its configuration says, until `stop` is ready. It follows what can change meanwhile.
 pub async fn run(
     newest: watch::Receiver<Arc<StorageConfig>>,
+    bandwidth_file: PathBuf,
     env: Env,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
@@ -522,6 +524,7 @@ pub async fn run(
         env: env.clone(),
     };
     let running = start(parts).await?;
+    running.background.bandwidth.follow(bandwidth_file).await;
     if let Some(addr) = &config.admin.api_bind_addr {
         let listener = env.net.listen(addr).await;
         let listener = listener.with_context(|| format!("cannot listen on {addr} (admin.api_bind_addr)"))?;

@@ -75,6 +75,7 @@ impl Observer {
         let metrics = Metrics::new(env!("CARGO_PKG_VERSION"))?;
         background.node.blocks.store.observe(BlockMetrics::new(&metrics)?);
         background.node.control.cluster.observe(RpcMetrics::new(&metrics)?);
+        background.bandwidth.export(&metrics)?;
         Ok(Self {
             disks: DiskMetrics::new(&metrics)?,
             tables: TableMetrics::new(&metrics)?,

@@ -39,6 +39,9 @@ pub struct GatewayConfig {
     /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
     #[serde(default)]
     pub roster_file: Option<PathBuf>,
+    /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
+    #[serde(default)]
+    pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. None: a new one at each start.
     #[serde(default)]
     pub identity_file: Option<PathBuf>,
@@ -334,6 +337,7 @@ impl GatewayConfig {
             rpc_secret: None,
             rpc_secret_file: None,
             roster_file: None,
+            bandwidth_file: None,
             identity_file: None,
             block_size: default_block_size(),
             inline_max: default_inline_max(),
@@ -504,6 +508,7 @@ impl File for GatewayConfig {
             ("identity_file", &self.identity_file),
             ("s3_api.tls_cert", &self.s3_api.tls_cert),
             ("s3_api.tls_key", &self.s3_api.tls_key),
+            ("bandwidth_file", &self.bandwidth_file),
         ] {
             if let Some(file) = file {
                 check.path(key, file);

@@ -9,6 +9,7 @@
 //! `deploy/config/*.example.toml` documents every key; a test keeps it equal to the defaults here.
 
 mod acme;
+pub mod bandwidth;
 mod check;
 mod console;
 mod data_dir;

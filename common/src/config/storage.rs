@@ -46,6 +46,9 @@ pub struct StorageConfig {
     /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
     #[serde(default)]
     pub roster_file: Option<PathBuf>,
+    /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
+    #[serde(default)]
+    pub bandwidth_file: Option<PathBuf>,
     /// The address for peers and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
@@ -160,6 +163,7 @@ impl StorageConfig {
             rpc_secret: None,
             rpc_secret_file: None,
             roster_file: None,
+            bandwidth_file: None,
             rpc_bind_addr: default_rpc_bind(),
             rpc_public_addr: None,
             rpc_local_socket: true,
@@ -233,6 +237,9 @@ impl File for StorageConfig {
         check.path("metadata_dir", &self.metadata_dir);
         if let Some(dir) = &self.metadata_snapshots_dir {
             check.path("metadata_snapshots_dir", dir);
+        }
+        if let Some(file) = &self.bandwidth_file {
+            check.path("bandwidth_file", file);
         }
         data_dir::check(&self.data_dir, &self.metadata_dir, check);
         check.range("meta_cache_size", self.meta_cache_size, 8 << 20, 1 << 40, format_size);

@@ -1,5 +1,6 @@
 //! Describes the metrics of each daemon for the manual, including those that have no series yet.
 
+use super::bandwidth::BandwidthMetrics;
 use super::metric::{
     ApiMetrics, BlockBufferMetrics, BlockMetrics, BlockState, ClusterMetrics, CommitMetrics, Description,
     DiskMetrics, IgnoredMetrics, MetricError, Metrics, RpcMetrics, TableMetrics, WorkerMetrics,
@@ -25,6 +26,7 @@ impl Catalog {
             registered.sort();
             registered
         };
+        BandwidthMetrics::new(m)?;
         RpcMetrics::new(m)?;
         let both = take();
 

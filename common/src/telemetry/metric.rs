@@ -1,4 +1,4 @@
-//! The metrics of a node, in Prometheus' text form: every name and label stands in this file, `feed.rs` or `shares.rs`.
+//! The metrics of a node, in Prometheus' text form: every name and label stands in this file, `bandwidth.rs`, `feed.rs` or `shares.rs`.
 //!
 //! Names and labels are those that dashboards of this field already read (`api_s3_…`, `block_…`, `rpc_…`,
 //! `table_…`, `cluster_…`). Where those carry the prefix `garage_`, ours is `hayloft_` and the same series is
@@ -126,11 +126,16 @@ impl Metrics {
         self.add(IntCounterVec::new(Opts::new(name, help), labels))
     }
 
-    fn int_gauge(&self, name: &str, help: &str) -> Result<IntGauge, MetricError> {
+    pub(super) fn int_gauge(&self, name: &str, help: &str) -> Result<IntGauge, MetricError> {
         self.add(IntGauge::new(name, help))
     }
 
-    fn int_gauges(&self, name: &str, help: &str, labels: &[&str]) -> Result<IntGaugeVec, MetricError> {
+    pub(super) fn int_gauges(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> Result<IntGaugeVec, MetricError> {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 

@@ -4,6 +4,7 @@
 //! It is called once by a program's `main`; libraries only use the `tracing` macros. Metrics
 //! ([`metric`]) belong to a node, not to the process: the simulator runs many nodes in one.
 
+pub mod bandwidth;
 pub mod catalog;
 pub mod feed;
 pub mod libraries;

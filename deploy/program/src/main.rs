@@ -9,7 +9,7 @@ mod manual;
 mod reference;
 
 use clap::{Parser, Subcommand};
-use hayloft_deploy::{ctl, dev, drill, k2v, lock, rotate_secret, setup, watch};
+use hayloft_deploy::{bandwidth, ctl, dev, drill, k2v, lock, rotate_secret, setup, watch};
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
 use std::ffi::OsStr;
@@ -47,6 +47,15 @@ enum Command {
         hayloft plan --uplink 100Mbit --check    # the running cluster"
     )]
     Plan(Box<ctl::plan::Options>),
+    /// Show or limit this machine's traffic to other zones, without a restart; needs no admin token
+    #[command(
+        after_help = "Without options, it shows the limits and the present rates. Traffic inside a zone and that of S3 clients \
+        is not limited.\n\n\
+        Examples:\n  sudo hayloft bandwidth --upload 4Mbit --download 20Mbit\n  \
+        sudo hayloft bandwidth --upload off --download off --between 23:00-07:00\n  \
+        sudo hayloft bandwidth --clear"
+    )]
+    Bandwidth(bandwidth::Options),
     /// Read and write key-value items (uses the K2V API and an access key)
     K2v(k2v::K2vOptions),
     /// Run a storage node: stores metadata and blocks on the disks of this machine
@@ -116,6 +125,9 @@ fn main() -> ExitCode {
         }
         Command::Plan(options) => {
             wait(ctl::plan::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
+        }
+        Command::Bandwidth(options) => {
+            wait(bandwidth::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
         }
         Command::Dev(options) => wait(dev::run(options)),
         Command::Drill(options) => {
@@ -225,6 +237,8 @@ mod tests {
             "join --token-file token.txt --no-storage --prefix /srv/lyon --s3-port 4900",
             "recover --address paris.example.org --peer lyon.example.org:3901 --peer nantes.example.org",
             "status --json",
+            "bandwidth",
+            "bandwidth --upload 4Mbit --download off --between 23:00-07:00 --prefix /srv/lyon",
             "plan",
             "plan --home a=8T,4T --site b=8T --witness c --uplink a=1Gbit --fill 50% --check --seed 2",
             "layout assign ab12 -z paris -c 1TiB -t ssd -t old",
@@ -280,6 +294,7 @@ mod tests {
             "init --existing --data /mnt/a",
             "join hl1-ABC --token-file f",
             "layout config",
+            "bandwidth --upload 4",
             "plan --seed 2",
             "plan --disk-failure 2",
             "bucket allow photos --key app",

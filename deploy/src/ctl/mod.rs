@@ -28,6 +28,7 @@ mod setting;
 mod signer;
 mod snapshot;
 mod status;
+mod status_bandwidth;
 pub mod table;
 mod target;
 mod token;

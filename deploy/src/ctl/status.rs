@@ -4,7 +4,7 @@ use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields, show_steps};
 use super::table::{Table, shown};
-use super::{encryption, feed};
+use super::{encryption, feed, status_bandwidth};
 use crate::client::{Client, read};
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
@@ -115,6 +115,7 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
     let mut text = nodes(status, health)
         + &disks(&status.nodes)
         + &routes(status)
+        + &status_bandwidth::section(&status.bandwidth)
         + &feed::status_section(&health.feeds);
     text.push('\n');
     let mut pairs = vec![("Health", verdict(health))];

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn url(bind: &str) -> String {
+pub(crate) fn url(bind: &str) -> String {
     format!("http://{}", from_this_machine(bind))
 }
 

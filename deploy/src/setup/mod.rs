@@ -23,6 +23,9 @@ mod recover;
 mod services;
 mod survivors;
 
+pub(crate) use local_api::url as local_url;
+pub(crate) use paths::config_files;
+
 use crate::ctl::{Connection, Report};
 use clap::Subcommand;
 

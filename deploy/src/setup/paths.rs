@@ -40,6 +40,12 @@ pub(super) fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     Ok(path.components().collect())
 }
 
+/// The configuration files of the storage node and of the gateway.
+pub(crate) fn config_files(prefix: &Path) -> anyhow::Result<[PathBuf; 2]> {
+    let paths = Paths::new(prefix)?;
+    Ok([Kind::Storage, Kind::Gateway].map(|kind| paths.config(kind)))
+}
+
 impl Paths {
     pub(super) fn new(prefix: &Path) -> anyhow::Result<Self> {
         Ok(Self { prefix: absolute(prefix)? })

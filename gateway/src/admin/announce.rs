@@ -7,6 +7,7 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::telemetry::metric::ApiMetrics;
 use hayloft_common::telemetry::totals::RequestTotals;
+use hayloft_proto::bandwidth::Bandwidth;
 use hayloft_proto::body::Body;
 use hayloft_proto::gateways::{Directory, GatewayKey, STEP, merge_samples};
 use hayloft_proto::membership::Membership;
@@ -36,6 +37,7 @@ pub struct Announcer {
     sources: Mutex<Vec<ApiMetrics>>,
     /// This gateway's own announcements, for when no node has them.
     own: Directory,
+    pub bandwidth: Arc<Bandwidth>,
 }
 
 /// The gateways that are known, each once.
@@ -61,8 +63,12 @@ impl Announcer {
             version: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let own = Directory::default();
-        own.record(AnnounceGateway { info: info.clone(), traffic: TrafficSamples::new() }, env.now());
-        Arc::new(Self { env, membership, info, sources: Mutex::default(), own })
+        own.record(
+            AnnounceGateway { info: info.clone(), traffic: TrafficSamples::new(), bandwidth: None },
+            env.now(),
+        );
+        let bandwidth = Bandwidth::new(membership.cluster().clone());
+        Arc::new(Self { env, membership, info, sources: Mutex::default(), own, bandwidth })
     }
 
     /// Counts the requests of a port as traffic.
@@ -88,7 +94,9 @@ impl Announcer {
             *sample = sample.plus(&totals.minus(&before));
             before = totals;
             traffic.retain(|other, _| other.abs_diff(step) < ANNOUNCED_SAMPLES);
-            self.announce(AnnounceGateway { info: self.info.clone(), traffic: traffic.clone() }).await;
+            let bandwidth = Some(self.bandwidth.report());
+            self.announce(AnnounceGateway { info: self.info.clone(), traffic: traffic.clone(), bandwidth })
+                .await;
         }
     }
 
@@ -144,7 +152,10 @@ fn merge(records: impl Iterator<Item = GatewayRecord>) -> Vec<GatewayRecord> {
             continue;
         };
         merge_samples(&mut known.traffic, record.traffic);
+        // A node of release 0.3 drops the report.
+        known.bandwidth = known.bandwidth.or(record.bandwidth);
         if record.silent_secs < known.silent_secs {
+            known.bandwidth = record.bandwidth.or(known.bandwidth);
             (known.info, known.silent_secs) = (record.info, record.silent_secs);
         }
     }

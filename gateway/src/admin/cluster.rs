@@ -24,8 +24,9 @@ impl Admin {
     pub(super) async fn cluster_status(&self) -> Result<ClusterStatus, AdminError> {
         // Whoever asks wants to know how it is now; if nobody answers, what is known is still worth showing.
         self.membership.round().await;
-        self.monitor.poll_nodes().await;
+        let ((), reports) = futures::future::join(self.monitor.poll_nodes(), self.bandwidth_reports()).await;
         let facts = self.monitor.facts();
+        let bandwidth = self.bandwidth_by_zone(&facts, reports);
         let (routes, mut next_steps) = (bridged_routes(&facts), next_steps(&facts));
         if next_steps.is_empty() {
             next_steps.extend(suggest_witness(&facts));
@@ -48,6 +49,7 @@ impl Admin {
             nodes: nodes.into_iter().map(shown).collect(),
             routes,
             next_steps,
+            bandwidth,
         })
     }
 

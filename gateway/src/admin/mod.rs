@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod announce;
 mod aws_json;
+mod bandwidth;
 mod buckets;
 mod changes;
 mod check;

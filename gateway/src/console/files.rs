@@ -15,7 +15,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "styles/base.css" "styles/components.css" "styles/forms.css" "styles/shell.css" "styles/access.css"
     "styles/buckets.css" "styles/cluster.css" "styles/manual.css" "styles/objects.css" "styles/overview.css"
     "styles/plan.css"
-    "access.js" "api.js" "app.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
+    "access.js" "api.js" "app.js" "bandwidth.js" "bucket-access.js" "bucket-documents.js" "bucket-feed.js"
     "bucket-frame.js" "bucket-model.js"
     "bucket-new.js" "bucket-rules.js" "bucket-versioning.js" "bucket-website.js" "buckets.js" "clients.js"
     "cluster.js" "dom.js" "editor.js" "encryption.js" "events.js" "expiry.js" "file-types.js" "folder.js" "format.js"
@@ -32,7 +32,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
 /// The pages of the manual, which the console renders.
 pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "../../../deploy/docs/":
-    "README.md" "access-control.md" "admin-api.md" "backups.md" "comparison.md" "configuration.md"
+    "README.md" "access-control.md" "admin-api.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
     "console.md" "contributing.md" "disaster-recovery.md" "encryption.md" "erasure-coding.md"
     "getting-started.md" "hardware.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"

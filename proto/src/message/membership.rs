@@ -212,6 +212,27 @@ pub struct PeerLink {
     pub via: Option<NodeId>,
 }
 
+/// Asks for a node's traffic with other zones. Nodes up to 0.3 do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadBandwidth {}
+
+/// A member's traffic with other zones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BandwidthReport {
+    pub upload: LimitedRate,
+    pub download: LimitedRate,
+    pub is_file_invalid: bool,
+    /// Of a gateway: the storage node on its machine reports this traffic too.
+    pub is_counted_by_node: bool,
+}
+
+/// One direction, in bytes per second.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitedRate {
+    pub rate: u64,
+    pub limit: Option<u64>,
+}
+
 /// A gateway's requests, by wall-clock time since the epoch divided by `gateways::STEP`.
 pub type TrafficSamples = BTreeMap<u64, RequestTotals>;
 
@@ -232,6 +253,9 @@ pub struct AnnounceGateway {
     pub info: GatewayInfo,
     /// Its latest samples.
     pub traffic: TrafficSamples,
+    /// Gateways up to 0.3 send none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<BandwidthReport>,
 }
 
 /// Asks for the gateways that have announced themselves. Nodes before 0.3 do not know it.
@@ -246,6 +270,9 @@ pub struct GatewayRecord {
     /// Since its last announcement.
     pub silent_secs: u64,
     pub traffic: TrafficSamples,
+    /// As of its last announcement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bandwidth: Option<BandwidthReport>,
 }
 
 /// Merges the sender's encoded roster into the receiver's, durably, and answers with the result. `None` stands for no roster.
@@ -267,3 +294,4 @@ message!(ReadReport => NodeReport, 47, Small, epoch: false, from: Gateways);
 message!(AnnounceGateway => (), 48, Small, epoch: false, from: Gateways);
 message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false, from: Gateways);
 message!(SyncRoster => Option<ByteBuf>, 50, Small, epoch: false, from: Members);
+message!(ReadBandwidth => BandwidthReport, 58, Small, epoch: false, from: Gateways);

@@ -12,7 +12,7 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::ShareStats;
 use hayloft_proto::message::membership::{
     AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
-    NodeStatus, PeerLink, PrepareLayout, ReadInventory, ReadReport, ReadStatus, StageChanges,
+    NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadReport, ReadStatus, StageChanges,
 };
 use hayloft_proto::one_way::Direction as LinkDirection;
 use std::collections::BTreeSet;
@@ -113,6 +113,10 @@ impl Service {
             lost_blocks: self.background.block_work.lost().len() as u64,
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
         })
+    }
+
+    pub(super) async fn bandwidth(&self, _: Request<ReadBandwidth>) -> Answer {
+        reply(&self.background.bandwidth.report())
     }
 
     pub(super) async fn announce_gateway(&self, request: Request<AnnounceGateway>) -> Answer {

@@ -190,6 +190,7 @@ answers! {
         ReadInventory => inventory,
         ReadStatus => status,
         ReadReport => report,
+        ReadBandwidth => bandwidth,
         AnnounceGateway => announce_gateway,
         ListGateways => list_gateways,
         SyncRoster => sync_roster,

@@ -14,6 +14,7 @@ use crate::tables::queue::{self, Work};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
+use hayloft_proto::bandwidth::Bandwidth;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::block::ShareStats;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ pub(super) const RECOUNT: &str = "recount";
 pub struct Background {
     pub node: Arc<Node>,
     pub settings: Settings,
+    pub bandwidth: Arc<Bandwidth>,
     pub workers: Workers,
     pub clock_watch: ClockWatch,
     /// What the workers that look after blocks share.
@@ -44,6 +46,7 @@ pub struct Background {
 impl Background {
     pub fn new(node: Arc<Node>, settings: Settings, snapshots: Option<Arc<Snapshots>>) -> Self {
         Self {
+            bandwidth: Bandwidth::new(node.control.cluster.clone()),
             node,
             settings,
             workers: Workers::default(),

@@ -1,0 +1,94 @@
+//! The output of `hayloft bandwidth`: the schedule, and what each daemon does now.
+
+use super::daemon::{Machine, Usage};
+use crate::ctl::Report;
+use crate::ctl::table::{Table, shown};
+use hayloft_common::config::bandwidth::{Limit, Schedule, TimeOfDay, human_rate};
+use hayloft_proto::admin::TransferRate;
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+
+/// `usage` has an entry for each daemon of the machine.
+pub(super) fn report(
+    machine: &Machine,
+    schedule: &Schedule,
+    usage: &[anyhow::Result<Usage>],
+    now: TimeOfDay,
+) -> Report {
+    let mut rates = Table::new(&["Now", "Upload", "Download"]);
+    let (mut notes, mut daemons) = (String::new(), Vec::new());
+    for (daemon, usage) in machine.daemons.iter().zip(usage) {
+        let name = daemon.name;
+        match usage {
+            Ok(usage) => {
+                let is_applied = usage.follows(schedule, now);
+                rates.row([name.to_owned(), of_limit(usage.upload), of_limit(usage.download)]);
+                if !is_applied {
+                    let _ = writeln!(
+                        notes,
+                        "{name}: these limits are not applied. Check that its user can read the file, and that it runs in this \
+                         time zone; its log has the details."
+                    );
+                }
+                daemons.push(json!({"name": name, "isApplied": is_applied, "upload": usage.upload, "download": usage.download}));
+            }
+            Err(error) => {
+                let _ = writeln!(notes, "{name}: {}.", shown(&error.to_string()));
+                daemons.push(json!({"name": name, "error": error.to_string()}));
+            }
+        }
+    }
+    let mut text = format!(
+        "Limits for traffic to other zones, from {}:\n\n{}",
+        machine.file.display(),
+        limits(schedule)
+    );
+    if !schedule.periods().is_empty() {
+        let _ = writeln!(text, "The local time is {now}.");
+    }
+    for section in [if rates.is_empty() { String::new() } else { rates.to_string() }, notes] {
+        if !section.is_empty() {
+            let _ = write!(text, "\n{section}");
+        }
+    }
+    let periods = schedule.periods().iter().map(|period| {
+        let mut entry = limits_json(period.upload, period.download);
+        entry["between"] = period.between.to_string().into();
+        entry
+    });
+    let (upload, download) = schedule.at(now);
+    let json = json!({
+        "file": machine.file.to_string_lossy(),
+        "limits": limits_json(Some(schedule.upload), Some(schedule.download)),
+        "schedule": periods.collect::<Vec<_>>(),
+        "localTime": now.to_string(),
+        "limitsNow": limits_json(Some(upload), Some(download)),
+        "daemons": daemons,
+    });
+    Report { json, text, refusal: None }
+}
+
+fn limits(schedule: &Schedule) -> Table {
+    let cell = |limit: Limit| limit.bytes_per_sec().map_or("off".to_owned(), human_rate);
+    let mut table = Table::new(&["Time", "Upload", "Download"]);
+    let usual = if schedule.periods().is_empty() { "all day" } else { "by default" };
+    table.row([usual.to_owned(), cell(schedule.upload), cell(schedule.download)]);
+    for period in schedule.periods() {
+        let [upload, download] =
+            [period.upload, period.download].map(|limit| limit.map_or("-".to_owned(), cell));
+        table.row([period.between.to_string(), upload, download]);
+    }
+    table
+}
+
+fn of_limit(TransferRate { bytes_per_sec, limit_bytes_per_sec }: TransferRate) -> String {
+    let limit =
+        limit_bytes_per_sec.map_or(", no limit".to_owned(), |limit| format!(" of {}", human_rate(limit)));
+    human_rate(bytes_per_sec) + &limit
+}
+
+/// `null` is no limit, and a direction that is not set is left out.
+fn limits_json(upload: Option<Limit>, download: Option<Limit>) -> Value {
+    let directions = [("uploadBytesPerSec", upload), ("downloadBytesPerSec", download)];
+    directions.into_iter().filter_map(|(key, limit)| Some((key, limit?.bytes_per_sec()))).collect()
+}

@@ -1,0 +1,161 @@
+//! Collects the rates and limits of all machines, and adds them up by zone.
+//!
+//! Nodes are asked only for a status request, so that an idle cluster sends nothing for it.
+
+use super::Admin;
+use super::announce::DEADLINE;
+use super::health::{Facts, NodeFacts};
+use super::overview::DOWN_AFTER_SECS;
+use futures::future::{join, join_all};
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
+use hayloft_proto::body::Body;
+use hayloft_proto::message::membership::{BandwidthReport, GatewayRecord, ReadBandwidth};
+use std::collections::BTreeMap;
+
+/// What the members say of their traffic.
+pub(super) struct Reports {
+    nodes: BTreeMap<NodeId, BandwidthReport>,
+    gateways: Vec<GatewayRecord>,
+}
+
+impl Admin {
+    pub(super) async fn bandwidth_reports(&self) -> Reports {
+        let cluster = self.membership.cluster();
+        let ask = |node: NodeId| async move {
+            // A node that is down, or too old to know the message, is shown as such.
+            let (report, _) = cluster.call(node, &ReadBandwidth {}, Body::empty(), DEADLINE).await.ok()?;
+            Some((node, report))
+        };
+        let nodes = join_all(self.membership.peers().into_iter().map(|peer| ask(peer.id)));
+        // The list tries node after node, and the status must not wait for that while many are unresponsive.
+        let gateways = tokio::time::timeout(DEADLINE * 2, self.announcer.gateways(false));
+        let (nodes, gateways) = join(nodes, gateways).await;
+        let gateways = gateways.map(|gateways| gateways.records).unwrap_or_default();
+        Reports { nodes: nodes.into_iter().flatten().collect(), gateways }
+    }
+
+    pub(super) fn bandwidth_by_zone(&self, facts: &Facts, reports: Reports) -> Vec<ZoneBandwidth> {
+        let mut zones: BTreeMap<Option<String>, Vec<MachineBandwidth>> = BTreeMap::new();
+        for (id, node) in facts.nodes.iter().filter(|(_, node)| !node.removed) {
+            let role = facts.layout.live().filter_map(|layout| layout.roles.get(id)).last();
+            let name = node.name().map_or_else(|| id.short(), str::to_owned);
+            zones.entry(role.map(|role| role.zone.clone())).or_default().push(MachineBandwidth {
+                is_up: node.current().is_some(),
+                catch_up: role.and_then(|_| catch_up(facts, *id, node)),
+                ..machine(*id, name, reports.nodes.get(id).copied())
+            });
+        }
+        for GatewayRecord { info, silent_secs, bandwidth, .. } in reports.gateways {
+            let report = if info.id == self.announcer.id() {
+                Some(self.announcer.bandwidth.report())
+            } else {
+                bandwidth
+            };
+            if silent_secs < DOWN_AFTER_SECS && !report.is_some_and(|report| report.is_counted_by_node) {
+                let name = self.machine_name(info.id).unwrap_or(info.hostname);
+                let gateway = MachineBandwidth { is_gateway: true, ..machine(info.id, name, report) };
+                zones.entry(info.zone).or_default().push(gateway);
+            }
+        }
+        zones.into_iter().map(|(name, machines)| zone(name, machines)).collect()
+    }
+}
+
+fn machine(id: NodeId, name: String, report: Option<BandwidthReport>) -> MachineBandwidth {
+    MachineBandwidth {
+        id,
+        name,
+        is_gateway: false,
+        is_up: true,
+        upload: report.map(|report| report.upload.into()),
+        download: report.map(|report| report.download.into()),
+        catch_up: None,
+        is_file_invalid: report.is_some_and(|report| report.is_file_invalid),
+    }
+}
+
+fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
+    let (report, layout) = (node.current()?, &facts.layout.current);
+    let (blocks, secs) = match report.status.to_fetch {
+        Some(left) if left.blocks > 0 => (left.blocks, left.secs),
+        _ => (0, Some(0)),
+    };
+    let is_syncing =
+        !report.not_serving.is_empty() || (layout.roles.contains_key(&id) && report.synced < layout.version);
+    Some(CatchUp { blocks, secs, is_syncing })
+}
+
+fn zone(zone: Option<String>, mut machines: Vec<MachineBandwidth>) -> ZoneBandwidth {
+    machines.sort_by(|a, b| (a.is_gateway, &a.name).cmp(&(b.is_gateway, &b.name)));
+    let total = |direction: fn(&MachineBandwidth) -> Option<TransferRate>| {
+        let rates = machines.iter().filter(|machine| machine.is_up).map(direction);
+        rates.reduce(|a, b| Some(add_rates(a?, b?))).flatten()
+    };
+    let nodes = machines.iter().filter(|machine| !machine.is_gateway);
+    ZoneBandwidth {
+        zone,
+        upload: total(|machine| machine.upload),
+        download: total(|machine| machine.download),
+        catch_up: nodes.map(|node| node.catch_up).reduce(|a, b| Some(slower(a?, b?))).flatten(),
+        machines,
+    }
+}
+
+fn add_rates(a: TransferRate, b: TransferRate) -> TransferRate {
+    TransferRate {
+        bytes_per_sec: a.bytes_per_sec.saturating_add(b.bytes_per_sec),
+        limit_bytes_per_sec: a
+            .limit_bytes_per_sec
+            .zip(b.limit_bytes_per_sec)
+            .map(|(a, b)| a.saturating_add(b)),
+    }
+}
+
+/// Nodes fetch concurrently, so their times do not add up.
+fn slower(a: CatchUp, b: CatchUp) -> CatchUp {
+    CatchUp {
+        blocks: a.blocks.saturating_add(b.blocks),
+        secs: a.secs.zip(b.secs).map(|(a, b)| a.max(b)),
+        is_syncing: a.is_syncing || b.is_syncing,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(
+        bytes_per_sec: u64,
+        limit_bytes_per_sec: Option<u64>,
+        blocks: u64,
+        secs: u64,
+    ) -> MachineBandwidth {
+        MachineBandwidth {
+            upload: Some(TransferRate { bytes_per_sec, limit_bytes_per_sec }),
+            catch_up: Some(CatchUp { blocks, secs: Some(secs), is_syncing: false }),
+            ..machine(NodeId([1; 32]), "nas".into(), None)
+        }
+    }
+
+    #[test]
+    fn a_zone_adds_rates_and_waits_for_its_slowest_node() {
+        let site = zone(None, vec![node(10, Some(100), 5, 60), node(20, Some(200), 7, 30)]);
+        assert_eq!(site.upload, Some(TransferRate { bytes_per_sec: 30, limit_bytes_per_sec: Some(300) }));
+        assert_eq!(site.catch_up, Some(CatchUp { blocks: 12, secs: Some(60), is_syncing: false }));
+        let partly_limited = zone(None, vec![node(10, Some(100), 0, 0), node(20, None, 0, 0)]);
+        assert_eq!(
+            partly_limited.upload,
+            Some(TransferRate { bytes_per_sec: 30, limit_bytes_per_sec: None })
+        );
+    }
+
+    #[test]
+    fn a_total_is_unknown_if_a_part_of_it_is() {
+        let old = MachineBandwidth { upload: None, ..node(0, None, 0, 0) };
+        assert_eq!(zone(None, vec![node(10, None, 0, 0), old]).upload, None);
+        let down = MachineBandwidth { is_up: false, ..machine(NodeId([2; 32]), "pi".into(), None) };
+        let site = zone(None, vec![node(10, None, 0, 0), down]);
+        assert_eq!((site.upload.map(|rate| rate.bytes_per_sec), site.catch_up), (Some(10), None));
+    }
+}

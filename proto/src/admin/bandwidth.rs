@@ -1,0 +1,71 @@
+//! JSON of the traffic between zones, in GetClusterStatus (*extension*).
+
+use crate::message::membership::LimitedRate;
+use hayloft_common::id::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The traffic of one site with the other zones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ZoneBandwidth {
+    /// `null` for the machines that have no zone, such as bridges.
+    pub zone: Option<String>,
+    /// The sum over its machines that are up; `null` if none is, or if one does not report. It has a limit if each of them has.
+    pub upload: Option<TransferRate>,
+    /// As `upload`.
+    pub download: Option<TransferRate>,
+    /// That of its slowest storage node, with the blocks of all; `null` if one is down, or if it has none.
+    pub catch_up: Option<CatchUp>,
+    /// Its storage nodes, and its running gateways whose traffic no node counts.
+    pub machines: Vec<MachineBandwidth>,
+}
+
+/// The traffic of one machine with the other zones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MachineBandwidth {
+    /// Of its storage node, or else of its gateway.
+    pub id: NodeId,
+    /// Its name in the roster, or else its host name, or else the start of its ID.
+    pub name: String,
+    /// It is a gateway without a storage node beside it.
+    pub is_gateway: bool,
+    pub is_up: bool,
+    /// `null` if it is down, or runs release 0.3 or older.
+    pub upload: Option<TransferRate>,
+    /// As `upload`.
+    pub download: Option<TransferRate>,
+    /// `null` if it is down, or has no role in the layout.
+    pub catch_up: Option<CatchUp>,
+    /// Its bandwidth file cannot be read, so the limits in that file are not applied.
+    pub is_file_invalid: bool,
+}
+
+/// Traffic in one direction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TransferRate {
+    /// The average of about the last 10 seconds.
+    pub bytes_per_sec: u64,
+    /// The limit in force at this time of day; `null` is no limit.
+    pub limit_bytes_per_sec: Option<u64>,
+}
+
+impl From<LimitedRate> for TransferRate {
+    fn from(LimitedRate { rate, limit }: LimitedRate) -> Self {
+        Self { bytes_per_sec: rate, limit_bytes_per_sec: limit }
+    }
+}
+
+/// What storage nodes still have to fetch from others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CatchUp {
+    /// The blocks that are known to be missing.
+    pub blocks: u64,
+    /// The time to fetch them at the present rate; `null` if none has arrived in the last minute.
+    pub secs: Option<u64>,
+    /// Partitions are still being synchronized, so more blocks may turn out to be missing.
+    pub is_syncing: bool,
+}
