@@ -1,6 +1,6 @@
 //! The window of one direction of the link: how many bytes of blocks are in flight, for all transfers together.
 //!
-//! It holds what the link delivers in [`QUEUE_TIME`]. Blocks that do not fit wait in order, before their calls start. A [`Transfer`] decides
+//! It holds what the link delivers in `QUEUE_TIME`. Blocks that do not fit wait in order, before their calls start. A [`Transfer`] decides
 //! how many blocks one upload or download offers: twice the bandwidth-delay product beyond its minimum, but only one while the window is full.
 //! The delay is the round trip of pings, so queued blocks cannot enlarge their own window.
 
