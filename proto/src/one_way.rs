@@ -1,7 +1,7 @@
 //! Detects peers that gossip in one direction only, as a node behind NAT without a forwarded port does.
 //!
-//! Every storage node dials every other and gossips with it every few seconds, so on a working link the two directions
-//! alternate. A long run in one direction means that connections cannot be opened in the other.
+//! Every storage node dials every other and gossips with it, so on a working link the two directions alternate. After two exchanges
+//! in one direction, both nodes gossip every few seconds. A long run means that connections cannot be opened in the other direction.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;
@@ -26,6 +26,8 @@ struct Run {
     direction: Direction,
     first: Duration,
     last: Duration,
+    /// The exchange before the latest one had the same direction, however long ago.
+    is_repeated: bool,
 }
 
 impl Run {
@@ -48,14 +50,20 @@ impl OneWay {
         match self.0.get_mut(&peer) {
             Some(run) if run.direction == direction && run.is_current(now) => {
                 let was_long = run.is_long();
-                run.last = now;
+                (run.last, run.is_repeated) = (now, true);
                 run.is_long() && !was_long
             }
-            _ => {
-                self.0.insert(peer, Run { direction, first: now, last: now });
+            run => {
+                let is_repeated = run.is_some_and(|run| run.direction == direction);
+                self.0.insert(peer, Run { direction, first: now, last: now, is_repeated });
                 false
             }
         }
+    }
+
+    /// Whether the last two exchanges had the same direction. Gossip with such a peer must not pause.
+    pub(crate) fn is_lopsided(&self, peer: NodeId) -> bool {
+        self.0.get(&peer).is_some_and(|run| run.is_repeated)
     }
 
     /// The only direction that works, if the link is one-way.
@@ -79,6 +87,18 @@ mod tests {
         assert_eq!(links.direction(PEER, at(80)), None, "the peer is gone");
         links.record(PEER, Direction::Outbound, at(62));
         assert_eq!(links.direction(PEER, at(62)), None);
+    }
+
+    #[test]
+    fn two_exchanges_in_one_direction_are_lopsided_even_after_a_pause() {
+        let (mut links, at) = (OneWay::default(), Duration::from_secs);
+        let mut record = |direction, second| {
+            links.record(PEER, direction, at(second));
+            links.is_lopsided(PEER)
+        };
+        assert!(!record(Direction::Outbound, 0));
+        assert!(record(Direction::Outbound, 60));
+        assert!(!record(Direction::Inbound, 65));
     }
 
     #[test]

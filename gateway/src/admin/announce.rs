@@ -1,6 +1,8 @@
 //! Announces this gateway and its traffic to the storage nodes, and reads what the other gateways announced.
 //!
 //! Traffic is sampled from the request metrics, so requests do no extra work for it. Nothing here touches a disk.
+//!
+//! A gateway without traffic keeps only its nearest node current, and announces itself to the others less often.
 
 use futures::future::join_all;
 use hayloft_common::env::Env;
@@ -15,12 +17,16 @@ use hayloft_proto::message::membership::{
     AnnounceGateway, GatewayInfo, GatewayRecord, ListGateways, TrafficSamples,
 };
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Between two announcements. It divides [`STEP`], so that each falls into one sample.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
+/// Between a gateway's announcements to all nodes while it has no traffic, in a cluster in which readers ask every node.
+const IDLE_INTERVAL: Duration = Duration::from_mins(2);
+/// The same in a larger cluster, where any node's entry must stay younger than that of a gateway that is down.
+const IDLE_INTERVAL_LARGE: Duration = Duration::from_secs(15);
 /// For one call to a node.
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 /// Samples in an announcement: the current one, and the previous one in case an announcement was lost.
@@ -45,6 +51,15 @@ pub(super) struct Gateways {
     pub(super) records: Vec<GatewayRecord>,
     /// False if no storage node answered, so that only this gateway is listed.
     pub(super) is_cluster_wide: bool,
+}
+
+/// The latest announcement to all nodes.
+#[derive(Default)]
+struct Reached {
+    /// The nodes that accepted it.
+    nodes: BTreeSet<NodeId>,
+    /// The announcements since then.
+    rounds_ago: u32,
 }
 
 /// The number of the sample that covers a time.
@@ -80,6 +95,7 @@ impl Announcer {
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;
         let (mut before, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
+        let mut reached = Reached::default();
         loop {
             tokio::time::sleep(Duration::from_millis(interval_ms - self.env.wall_millis() % interval_ms))
                 .await;
@@ -95,27 +111,44 @@ impl Announcer {
             before = totals;
             traffic.retain(|other, _| other.abs_diff(step) < ANNOUNCED_SAMPLES);
             let bandwidth = Some(self.bandwidth.report());
-            self.announce(AnnounceGateway { info: self.info.clone(), traffic: traffic.clone(), bandwidth })
-                .await;
+            let announcement =
+                AnnounceGateway { info: self.info.clone(), traffic: traffic.clone(), bandwidth };
+            self.announce(&announcement, &mut reached).await;
         }
     }
 
-    async fn announce(&self, announcement: AnnounceGateway) {
-        let cluster = self.membership.cluster();
-        let nodes = self.connected_nodes().into_iter();
-        let calls = nodes.map(|node| cluster.call(node, &announcement, Body::empty(), DEADLINE));
+    async fn announce(&self, announcement: &AnnounceGateway, reached: &mut Reached) {
         self.own.record(announcement.clone(), self.env.now());
-        // Failures are expected: nodes before 0.3 do not know the message, and the health model reports those that are down.
-        join_all(calls).await;
+        let nodes = self.membership.connected_nodes();
+        let is_small = self.membership.peers().len() <= NODES_READ;
+        reached.rounds_ago += 1;
+        let is_idle = announcement
+            .traffic
+            .values()
+            .all(|sample| sample.requests == 0 && sample.sent_bytes == 0 && sample.received_bytes == 0)
+            && !self.is_outside_roster()
+            && INTERVAL * reached.rounds_ago < if is_small { IDLE_INTERVAL } else { IDLE_INTERVAL_LARGE }
+            && nodes.iter().all(|node| reached.nodes.contains(node));
+        if is_idle
+            && let Some(nearest) = nodes.first()
+            && self.send(*nearest, announcement).await
+        {
+            return;
+        }
+        let accepted = join_all(nodes.iter().map(|node| self.send(*node, announcement))).await;
+        let nodes = nodes.into_iter().zip(accepted).filter_map(|(node, accepted)| accepted.then_some(node));
+        *reached = Reached { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
-    /// The nearest first.
-    fn connected_nodes(&self) -> Vec<NodeId> {
-        let pool = self.membership.cluster().pool();
-        let peers = self.membership.peers().into_iter().map(|peer| (peer.id, pool.peer_stats(peer.id)));
-        let mut nodes: Vec<_> = peers.filter(|(_, stats)| stats.connected).collect();
-        nodes.sort_by_key(|(_, stats)| stats.srtt.unwrap_or(Duration::MAX));
-        nodes.into_iter().map(|(id, _)| id).collect()
+    /// Then the cluster secret must not be retired, whichever nodes the retiring gateway reaches.
+    fn is_outside_roster(&self) -> bool {
+        let roster = self.membership.cluster().pool().trust().roster();
+        roster.is_some_and(|roster| roster.member(self.info.id).is_none())
+    }
+
+    /// Failures are expected: nodes before 0.3 do not know the message, and the health model reports those that are down.
+    async fn send(&self, node: NodeId, announcement: &AnnounceGateway) -> bool {
+        self.membership.cluster().call(node, announcement, Body::empty(), DEADLINE).await.is_ok()
     }
 
     pub(super) fn id(&self) -> NodeId {
@@ -129,7 +162,7 @@ impl Announcer {
     pub(super) async fn gateways(&self, with_traffic: bool) -> Gateways {
         let (cluster, request) = (self.membership.cluster(), ListGateways { with_traffic });
         let mut answers = Vec::new();
-        for nodes in self.connected_nodes().chunks(NODES_READ) {
+        for nodes in self.membership.connected_nodes().chunks(NODES_READ) {
             let calls = nodes.iter().map(|node| cluster.call(*node, &request, Body::empty(), DEADLINE));
             answers.extend(join_all(calls).await.into_iter().flatten().map(|(records, _)| records));
             if !answers.is_empty() {

@@ -1,11 +1,11 @@
-//! Polls the storage nodes every few seconds, so that `/health` and `/metrics` wait for nobody, and logs what changes as events.
+//! Polls the storage nodes in the background, so that `/health` and `/metrics` wait for nobody, and logs what changes as events.
 
 use super::Admin;
 use super::events::Watched;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two polls.
+/// Between two polls, unless the cluster is idle.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// Events among which the last one about a problem is looked for.
 const KNOWN_EVENTS: usize = 500;
@@ -17,7 +17,7 @@ impl Admin {
         drop(self);
         let mut watched = None;
         while let Some(admin) = weak.upgrade() {
-            admin.monitor.poll_nodes().await;
+            admin.monitor.poll_nodes_if_due().await;
             admin.log_events(&mut watched).await;
             drop(admin);
             // Reports from before a new epoch would make complete nodes look behind.
@@ -41,7 +41,7 @@ impl Admin {
                 Err(_) => return,
             },
         };
-        let problems = self.monitor.health().problems;
+        let problems = self.monitor.last_health().problems;
         for (kind, what) in watched.look(&problems, (layout.current.version, layout.phase)) {
             self.gateway.events.seen(kind, what);
         }

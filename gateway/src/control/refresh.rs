@@ -6,8 +6,8 @@ use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Control records not used for so long are not kept fresh.
-const ACTIVE: Duration = Duration::from_mins(1);
+/// Control records not used for so long are not kept fresh: each costs a call to another site every second.
+const ACTIVE: Duration = Duration::from_secs(30);
 
 impl Control {
     /// Starts the task that reads control records in use again. It ends with the gateway.

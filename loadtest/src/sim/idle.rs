@@ -1,12 +1,21 @@
-//! The disks of a cluster that nobody uses may sleep.
+//! The disks of a cluster that nobody uses may sleep, and its sites exchange few messages.
 
 use super::bridged::behind_nat;
+use super::clients::Site;
 use super::feed::Consumers;
 use super::knobs::{FeedKnobs, Knobs, Trimming};
 use super::net::Inbound;
 use super::quiet::{BLOCK, on_a_changed_cluster, put};
 use super::world::World;
+use hayloft_common::stamp::HybridClock;
+use hayloft_common::telemetry::metric::{Metrics, RpcMetrics};
+use hayloft_gateway::admin::Announcer;
+use hayloft_gateway::admin::health::Monitor;
+use hayloft_gateway::delivery;
+use hayloft_gateway::migration::fill;
 use hayloft_storage::workers::Settings;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What follows from use is done by then.
@@ -79,4 +88,97 @@ fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters(
         }
         put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
     });
+}
+
+/// Starts the periodic jobs that a gateway's daemon runs beside those of the simulated gateway.
+fn start_jobs(site: &Site) -> Arc<Monitor> {
+    let front = site.world.front(0).unwrap();
+    let env = &front.env;
+    env.spawn("announce", Announcer::new(env.clone(), front.membership.clone(), None, String::new()).run());
+    env.spawn("fill", fill::watch(Arc::downgrade(&front.gateway), env.clone(), String::new()));
+    delivery::start(&front.gateway, env, delivery::Options::default());
+    let monitor = Monitor::new(front.membership.clone(), front.gateway.clone(), None, None);
+    let polled = monitor.clone();
+    env.spawn("health", async move {
+        loop {
+            polled.poll_nodes_if_due().await;
+            tokio::time::sleep(Duration::from_secs(4)).await;
+        }
+    });
+    monitor
+}
+
+/// The calls between zone 0 and the other zones during `period`, by message. Works once for each world.
+async fn calls_of_first_zone(world: &World, period: Duration) -> BTreeMap<String, u64> {
+    let observe = |host| {
+        let metrics = Metrics::new("test").unwrap();
+        world.membership(host).unwrap().cluster().observe(RpcMetrics::new(&metrics).unwrap());
+        (host, metrics)
+    };
+    let observed: Vec<_> = world.hosts().map(observe).collect();
+    tokio::time::sleep(period).await;
+    let (local_node, mut calls) = (format!("to=\"{}\"", world.id(0)), BTreeMap::new());
+    for (host, metrics) in observed {
+        for line in metrics.render().unwrap().lines().filter(|line| line.starts_with("rpc_request_counter")) {
+            if (world.zone(host) == 0) != line.contains(&local_node) {
+                let message = line.split("rpc_endpoint=\"").nth(1).unwrap().split('"').next().unwrap();
+                *calls.entry(message.to_owned()).or_default() +=
+                    line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+            }
+        }
+    }
+    calls
+}
+
+/// A call costs each side about 270 bytes with its TCP segments, so 40 a minute are 0.5 GB a month.
+#[test]
+fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
+    let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
+    on_a_changed_cluster((None, &[Duration::ZERO], true), defaults, |site| async move {
+        start_jobs(&site);
+        put(&site, 0, "key", BLOCK, None, Duration::ZERO).await.unwrap();
+        tokio::time::sleep(MINUTE).await;
+        let calls = calls_of_first_zone(&site.world, 30 * MINUTE).await;
+        assert!(calls["Exchange"] <= 30 * 10 && calls.values().sum::<u64>() <= 30 * 40, "{calls:?}");
+    });
+}
+
+#[test]
+fn an_idle_cluster_notices_news_and_failures_within_seconds() {
+    on_a_changed_cluster(
+        (None, &[Duration::ZERO], true),
+        |_| {},
+        |site| async move {
+            let (world, monitor) = (&site.world, start_jobs(&site));
+            let members: Vec<_> = world.hosts().filter_map(|host| world.membership(host)).collect();
+            tokio::time::sleep(5 * MINUTE).await;
+            let mut staged = members[2].staged();
+            staged.stage_role(
+                world.id(1),
+                None,
+                HybridClock::new(world.tester.clone()).above(staged.floor()),
+            );
+            members[2].merge_staged(&staged);
+            tokio::time::sleep(Duration::from_secs(20)).await;
+            assert!(members.iter().all(|member| member.staged() == staged));
+
+            // A node that gossips more often than its peers must not take the links for one-way.
+            for _ in 0..30 {
+                members[1].gossip_now();
+                tokio::time::sleep(Duration::from_secs(4)).await;
+                assert!(
+                    members.iter().all(|member| (0..3).all(|node| member.one_way(world.id(node)).is_none()))
+                );
+            }
+
+            assert_eq!(monitor.last_health().storage_nodes_up, 3);
+            world.crash(2, true, 0);
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            assert_eq!(monitor.last_health().storage_nodes_up, 2);
+            tokio::time::sleep(5 * MINUTE).await;
+            world.start(2);
+            tokio::time::sleep(Duration::from_secs(25)).await;
+            assert_eq!(monitor.last_health().storage_nodes_up, 3);
+        },
+    );
 }

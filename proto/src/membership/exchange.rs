@@ -33,6 +33,10 @@ impl Membership {
             self.lists_unless(&request.known)
         };
         let staged_differs = *self.staged_digest.lock() != request.staged_digest;
+        if staged_differs {
+            // Staged changes travel only in replies, so this node has to ask for the caller's.
+            self.forget_agreements();
+        }
         ExchangeReply {
             peers: entries.peers,
             layout: (layout.epoch > request.epoch).then(|| (*layout).clone()),
@@ -50,7 +54,7 @@ impl Membership {
     }
 
     /// All that is known here, and the digest of peers and progress. Those two are left out if `theirs` is the same digest.
-    fn lists_unless(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
+    pub(super) fn lists_unless(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
         let others = self.peers.lock().values().cloned().collect();
         let (peers, progress) = (self.with_own(others), self.progress());
         let digest = Hash::of(&message::encode(&(&peers, &progress))).0.to_vec();
@@ -76,7 +80,17 @@ impl Membership {
         known.is_empty() || known == self.lists_unless(&known).1
     }
 
+    /// Whether a reply shows that both sides know the same. Nobody pushes the end of an old gateway's connection.
+    fn agrees(&self, request: &Exchange, reply: &ExchangeReply) -> bool {
+        reply.known == request.known
+            && reply.epoch == request.epoch
+            && reply.staged.is_none()
+            && reply.notices.old_gateways.is_empty()
+            && reply.notices.roster == self.cluster.pool().trust().digest()
+    }
+
     async fn exchange_once(&self, id: NodeId) -> bool {
+        let before = (!self.is_sparse()).then(|| self.snapshot());
         let (entries, known, sent) = if self.is_sparse() {
             let (entries, sent) = self.changes_for(id);
             (entries, sent.cursor.encode(), Some(sent))
@@ -95,6 +109,10 @@ impl Membership {
         };
         let answer = self.cluster.call(id, &request, Body::empty(), DEADLINE).await;
         self.note_outcome(id, answer.is_ok());
+        match before.filter(|_| answer.as_ref().is_ok_and(|(reply, _)| self.agrees(&request, reply))) {
+            Some(before) => self.agreed.lock().insert(id, before),
+            None => self.agreed.lock().remove(&id),
+        };
         let reply = match answer {
             Ok((reply, _)) => reply,
             Err(error) => {

@@ -6,6 +6,7 @@
 //! that missed a layout gets it. How far the storage nodes are with a change of layout spreads in the same way, at
 //! once when it matters. An address that fails is tried again until an operator forgets its node, and a silent
 //! peer delays no other. In a large cluster a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`).
+//! In a small one, it rarely calls a peer that has nothing to learn.
 
 mod clocks;
 mod discovery;
@@ -13,7 +14,9 @@ mod exchange;
 mod journal;
 mod neighbours;
 mod overlay;
+mod quiet;
 mod roster_sync;
+mod snapshot;
 mod sparse;
 
 use crate::cluster::Cluster;
@@ -28,6 +31,7 @@ use hayloft_common::layout::{Acks, Progress, StagedChanges};
 use journal::{Entry, Journal};
 use overlay::Overlay;
 use parking_lot::Mutex;
+use snapshot::Snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -69,6 +73,8 @@ pub struct Membership {
     overlay: Mutex<Overlay>,
     /// The `known` field of each storage node's latest reply.
     known_by: Mutex<BTreeMap<NodeId, Vec<u8>>>,
+    /// The peers whose latest reply showed that they know the same, with this member's state at that time.
+    agreed: Mutex<BTreeMap<NodeId, Snapshot>>,
     /// How far each storage node's wall clock is ahead of ours, in milliseconds.
     clocks: Mutex<BTreeMap<NodeId, i64>>,
     /// Asks for a round of gossip at once.
@@ -125,6 +131,7 @@ impl Membership {
             journal_name: OnceLock::new(),
             overlay: Mutex::default(),
             known_by: Mutex::default(),
+            agreed: Mutex::default(),
             clocks: Mutex::default(),
             gossip_now: Notify::new(),
             busy: Mutex::default(),
@@ -408,16 +415,19 @@ impl Membership {
     async fn gossip(self: Arc<Self>) {
         let mut epochs = self.cluster.epochs();
         loop {
-            for node in self.plan_round() {
+            for node in self.due(self.plan_round()) {
                 self.poke(node);
             }
             let eager = !self.answered.swap(false, Ordering::Relaxed)
                 || (self.cluster.layout().is_empty() && self.is_small())
                 || self.cluster.keys().is_err();
+            if eager {
+                self.forget_agreements();
+            }
             let pause = self.jittered(if eager { EAGER_INTERVAL } else { INTERVAL });
-            // Biased: all three lead to the same.
+            // Biased: all three lead to a round.
             tokio::select! { biased;
-                () = self.gossip_now.notified() => {}
+                () = self.gossip_now.notified() => self.forget_agreements(),
                 _ = epochs.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }

@@ -11,11 +11,11 @@ use crate::reseal::Resealer;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
-use hayloft_proto::admin::{ClusterHealth, StoredData};
+use hayloft_proto::admin::{ClusterHealth, HealthStatus, StoredData};
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
-use hayloft_proto::message::membership::{NodeReport, NodeStatus, ReadReport, ReadStatus};
+use hayloft_proto::message::membership::{NodeReport, NodeStatus, PeerInfo, ReadReport, ReadStatus};
 use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,10 @@ use tokio::sync::oneshot;
 const REPORT_DEADLINE: Duration = Duration::from_secs(3);
 /// How long a verdict is reused: `/health` needs no token, and there may be many partitions.
 const VERDICT_LIFETIME: Duration = Duration::from_secs(1);
+/// Between polls of the nodes while nothing changes and nobody asks.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// How long after a change or a question the nodes are polled at the full rate. It spans the usual interval of scrapes.
+const ATTENTION_SPAN: Duration = Duration::from_secs(20);
 /// Buckets counted at once.
 const COUNTED_AT_ONCE: usize = 16;
 /// After counting the buckets, the monitor pauses this many times as long as the count took.
@@ -52,6 +56,9 @@ pub struct Monitor {
 struct State {
     polls: BTreeMap<NodeId, Poll>,
     polled_at: Option<Duration>,
+    /// Until then, the background task polls in every turn.
+    attentive_until: Duration,
+    outline: Option<Outline>,
     verdict: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
@@ -59,6 +66,16 @@ struct State {
     counted_at: Option<Duration>,
     /// Remembered, because the keys no longer show a readmission once it has finished.
     readmitted: BTreeMap<NodeId, Duration>,
+}
+
+/// A change of any of this suggests that the nodes' reports are changing too.
+#[derive(PartialEq, Eq)]
+struct Outline {
+    epoch: u64,
+    /// Each node with its incarnation, and whether it is connected.
+    nodes: Vec<(NodeId, u64, bool)>,
+    status: HealthStatus,
+    problems: usize,
 }
 
 /// The latest request to a node.
@@ -80,8 +97,14 @@ impl Monitor {
         Arc::new(Self { membership, gateway, tls, resealer, survey: Arc::default(), state: Mutex::default() })
     }
 
-    /// The health by the latest reports. It waits for no node.
+    /// The health by the latest reports. It waits for no node, and has the reports kept current for the next question.
     pub fn health(&self) -> ClusterHealth {
+        self.state.lock().attentive_until = self.now() + ATTENTION_SPAN;
+        self.last_health()
+    }
+
+    /// As [`Monitor::health`], for background tasks: it causes no polls.
+    pub fn last_health(&self) -> ClusterHealth {
         let now = self.now();
         if let Some((at, health)) = &self.state.lock().verdict
             && now.saturating_sub(*at) < VERDICT_LIFETIME
@@ -131,6 +154,26 @@ impl Monitor {
         if polled_at.is_none_or(|at| self.now().saturating_sub(at) >= max_age) {
             self.poll_nodes().await;
         }
+    }
+
+    /// One turn of the background task: polls the nodes, but seldom while nothing changes and nobody asks.
+    pub async fn poll_nodes_if_due(&self) {
+        let (cluster, health, now) = (self.membership.cluster(), self.last_health(), self.now());
+        let node = |info: PeerInfo| (info.id, info.incarnation, cluster.pool().peer_stats(info.id).connected);
+        let outline = Some(Outline {
+            epoch: cluster.layout().epoch,
+            nodes: self.membership.peers().into_iter().map(node).collect(),
+            status: health.status,
+            problems: health.problems.len(),
+        });
+        let is_attentive = {
+            let mut state = self.state.lock();
+            if state.outline != outline {
+                (state.outline, state.attentive_until) = (outline, now + ATTENTION_SPAN);
+            }
+            now < state.attentive_until
+        };
+        self.poll_nodes_if_older(if is_attentive { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
 
     /// The cluster's time.

@@ -1,0 +1,55 @@
+//! Leaves out the exchanges of full gossip that could bring no news (`common/docs/gossip.md`, "Idle clusters").
+//!
+//! Storage nodes push what changes, so a peer that agreed with this member need not be called until this member's state changes.
+//! Nobody can call a gateway, so it keeps asking its nearest node.
+
+use super::Membership;
+use super::snapshot::Snapshot;
+use crate::message;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+impl Membership {
+    pub(super) fn snapshot(&self) -> Snapshot {
+        let (entries, _) = self.lists_unless(&[]);
+        let (env, roster) = (self.cluster.env(), self.cluster.pool().trust().digest());
+        let (epoch, staged) = (self.cluster.layout().epoch, self.staged_digest.lock().clone());
+        let state = (entries.peers, entries.progress, entries.forgotten, epoch, staged, roster);
+        Snapshot { digest: Hash::of(&message::encode(&state)), at: env.now(), wall_ms: env.wall_millis() }
+    }
+
+    /// The connected storage nodes, the nearest first.
+    pub fn connected_nodes(&self) -> Vec<NodeId> {
+        let pool = self.cluster.pool();
+        let peers = self.others().into_iter().map(|peer| (peer.id, pool.peer_stats(peer.id)));
+        let mut nodes: Vec<_> = peers.filter(|(_, stats)| stats.connected).collect();
+        nodes.sort_by_key(|(_, stats)| (!stats.beside, stats.srtt.unwrap_or(Duration::MAX)));
+        nodes.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Those of the `planned` peers with which an exchange is due in this round.
+    pub(super) fn due(&self, mut planned: Vec<NodeId>) -> Vec<NodeId> {
+        if self.is_sparse() {
+            return planned;
+        }
+        let (now, connected) = (self.snapshot(), self.connected_nodes());
+        let polled = connected.first().filter(|_| self.me.is_none());
+        let one_way = self.one_way.lock();
+        let mut agreed = self.agreed.lock();
+        if !agreed.is_empty() {
+            // A peer that was not called must not count as one that does not answer.
+            self.answered.store(true, Ordering::Relaxed);
+        }
+        agreed.retain(|peer, then| connected.contains(peer) && then.still_holds(&now));
+        planned
+            .retain(|peer| !agreed.contains_key(peer) || polled == Some(peer) || one_way.is_lopsided(*peer));
+        planned
+    }
+
+    /// Makes every exchange due.
+    pub(super) fn forget_agreements(&self) {
+        self.agreed.lock().clear();
+    }
+}

@@ -1,0 +1,29 @@
+//! How long an agreement between two members lasts.
+
+use hayloft_common::hash::Hash;
+use std::time::Duration;
+
+/// The longest time without an exchange with a peer.
+const QUIET_INTERVAL: Duration = Duration::from_mins(1);
+/// A larger step of the wall clock makes the measured offsets of the peers' clocks wrong.
+const MAX_CLOCK_STEP: Duration = Duration::from_millis(500);
+
+/// A member's state when it began an exchange.
+#[derive(Clone, Copy)]
+pub(super) struct Snapshot {
+    /// Of everything that gossip spreads.
+    pub(super) digest: Hash,
+    pub(super) at: Duration,
+    pub(super) wall_ms: u64,
+}
+
+impl Snapshot {
+    /// Whether an agreement with a peer, reached in this state, spares an exchange in the state `now`.
+    pub(super) fn still_holds(&self, now: &Self) -> bool {
+        let age = now.at.saturating_sub(self.at);
+        let expected_ms = self.wall_ms.saturating_add(age.as_millis() as u64);
+        self.digest == now.digest
+            && age < QUIET_INTERVAL
+            && Duration::from_millis(now.wall_ms.abs_diff(expected_ms)) <= MAX_CLOCK_STEP
+    }
+}
