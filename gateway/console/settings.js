@@ -141,6 +141,25 @@ function storageClassCard(bucket) {
 }
 
 /** @param {Bucket} bucket */
+function offlineReadsCard(bucket) {
+  const isOn = Boolean(bucket.info.offlineReads);
+  const text = "A site that is cut off from the others answers reads from its own copy, which may be out of date.";
+  const label = isOn ? "Disable offline reads" : "Enable offline reads";
+  const effect = isOn
+    ? "A site that is cut off refuses all requests to this bucket."
+    : "At a site that is cut off, deleted objects stay readable and revoked keys keep reading until it is reconnected.";
+  const change = () =>
+    ask({ title: `${label}?`, text: effect, action: isOn ? "Disable" : "Enable" }, () =>
+      bucket.update({ offlineReads: !isOn }),
+    );
+  return card(
+    "Offline reads",
+    { text: [text, " ", manualLink("offline-reads")], actions: button(label, change) },
+    facts([["Without a quorum", isOn ? "Reads continue, writes fail" : "Reads and writes fail"]]),
+  );
+}
+
+/** @param {Bucket} bucket */
 function aliasCard(bucket) {
   const { id: bucketId, globalAliases } = bucket.info;
   const fields = [{ name: "name", label: "Alias", required: true }];
@@ -209,6 +228,7 @@ async function settingsTab(bucket) {
     h("div", { class: "columns" }, detailsCard(bucket), quotaCard(bucket)),
     h("div", { class: "columns" }, aliasCard(bucket), documentsCard(bucket)),
     storageClassCard(bucket),
+    offlineReadsCard(bucket),
     deletionCard(bucket),
   ];
 }

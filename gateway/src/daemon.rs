@@ -18,11 +18,13 @@ use crate::layout::LayoutManager;
 use crate::lifecycle;
 use crate::limits::DomainConfig;
 use crate::migration::fill;
+use crate::offline::Offline;
 use crate::reseal::Resealer;
 use crate::s3::unknown::Unknown;
 use crate::s3::{Polls, S3Api, S3Config};
 use crate::s3_client::S3Connector;
 use crate::store::cluster::ClusterStore;
+use crate::store::reachable::ReachableStore;
 use crate::sts::WithSts;
 use crate::web::Web;
 use anyhow::Context as _;
@@ -81,6 +83,7 @@ pub struct Core {
     pub gateway: Arc<Gateway>,
     pub membership: Arc<Membership>,
     pub resealer: Arc<Resealer>,
+    offline: Arc<Offline>,
     /// The ports count their requests here, and background work yields to them.
     traffic: Arc<Traffic>,
 }
@@ -104,12 +107,15 @@ pub fn start(parts: Parts) -> Core {
     let order = HybridClock::new(env.clone());
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
     env.spawn("usage report", hayloft_proto::usage_report::run(cluster.clone()));
-    let store = Arc::new(ClusterStore::with_limits(cluster, domain.block_relay, late, polls));
+    let store = Arc::new(ClusterStore::with_limits(cluster.clone(), domain.block_relay, late, polls));
     let env = Env { clock, ..env };
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
-    let gateway = Gateway::with_clock(env.clone(), order, store, domain);
+    let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));
+    let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
+    let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
+    let offline = Offline::new(cluster, gateway.clone(), stale);
     let resealer = Resealer::start(&env, &gateway, membership.clone(), answered(&traffic), planted);
-    Core { env, gateway, membership, resealer, traffic }
+    Core { env, gateway, membership, resealer, offline, traffic }
 }
 
 fn answered(traffic: &Arc<Traffic>) -> lifecycle::Answered {
@@ -257,7 +263,7 @@ pub async fn run(
     let setup =
         s3_config(config, IgnoredMetrics::new(&metrics)?, Polls::new(core.env.clone(), ports.stop.clone()));
     let auth = setup.auth.clone();
-    let s3 = S3Api::new(core.gateway.clone(), core.env.clone(), setup.clone());
+    let s3 = core.offline.port(|gateway| S3Api::new(gateway, core.env.clone(), setup.clone()));
     let s3 = WithSts::new(s3, core.gateway.clone(), core.env.clone(), &auth);
     let monitor =
         Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));
@@ -278,11 +284,12 @@ pub async fn run(
         tracing::info!(addr, tls = secure, "K2V port is open");
     }
     if let Some(addr) = &config.s3_web.bind_addr {
-        let web = Web {
-            gateway: core.gateway.clone(),
+        let root_domain = &config.s3_web.root_domain;
+        let web = core.offline.port(|gateway| Web {
+            gateway,
             env: core.env.clone(),
-            root_domain: config.s3_web.root_domain.clone(),
-        };
+            root_domain: root_domain.clone(),
+        });
         let addr = ports.open("web", addr, tls.clone(), Arc::new(web), 0).await?;
         tracing::info!(addr, tls = secure, "website port is open");
     }

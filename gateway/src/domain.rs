@@ -14,6 +14,7 @@ pub(crate) use crate::blocks::digest::{combines, digest};
 pub use crate::control::Control;
 pub use crate::control::encryption::NotEncrypted;
 pub(crate) use crate::control::lease::{Lease, LeaseRecord};
+pub use crate::control::offline_reads::OfflineReads;
 pub use crate::control::storage_class::ClassConversion;
 pub use crate::control::subscribers::SubscriberKind;
 pub use crate::control::tokens::TokenChange;
@@ -45,6 +46,7 @@ pub use crate::rows::precondition::{Compound, Condition, Etags, Precondition};
 
 use crate::blocks::Blocks;
 use crate::blocks::budget::{Claim, Memory};
+use crate::control::Source;
 use crate::limits::{DomainConfig, IN_LINE_BYTES};
 use crate::rows::Rows;
 use crate::store::Store;
@@ -97,10 +99,32 @@ impl Gateway {
         config: DomainConfig,
     ) -> Arc<Self> {
         let memory = Arc::new(Memory::new(config.block_ram_buffer_max));
+        Self::build(env, clock, store, Source::Quorum, memory, config)
+    }
+
+    /// A gateway for offline reads, over a `store` that may return stale rows. It shares only its memory budget with this one.
+    pub(crate) fn for_offline_reads(
+        &self,
+        env: Env,
+        store: Arc<dyn Store>,
+        config: DomainConfig,
+    ) -> Arc<Self> {
+        let clock = HybridClock::new(env.clone());
+        Self::build(env, clock, store, Source::ReachableReplicas, self.memory.clone(), config)
+    }
+
+    fn build(
+        env: Env,
+        clock: HybridClock,
+        store: Arc<dyn Store>,
+        source: Source,
+        memory: Arc<Memory>,
+        config: DomainConfig,
+    ) -> Arc<Self> {
         let events = Events::new(env.clone());
         let rows = Arc::new(Rows::new(env.clone(), clock, store, config.planted));
         let feed = rows.feed.clone();
-        let control = Control::new(rows.clone(), &config);
+        let control = Control::new(rows.clone(), source, &config);
         let items = Arc::new(Items::new(rows.clone(), control.clone(), memory.clone(), &config));
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());

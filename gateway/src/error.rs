@@ -125,6 +125,9 @@ pub enum DomainError {
         /// A write was sent, and its outcome is unknown.
         is_unknown: bool,
     },
+    /// An offline read found the object, but not its bytes. An immediate retry would fail too.
+    #[error("no reachable storage node has a whole copy of the object's data: {detail}")]
+    NoReachableCopy { detail: String },
     /// Another S3 store failed, refused or sent something unexpected. The reason may name its address, so it is for operators only.
     #[error("the other S3 store: {reason}")]
     Origin { reason: String },

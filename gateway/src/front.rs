@@ -114,6 +114,11 @@ impl<A: Api> Front<A> {
         Self { api, gateway, env, auth }
     }
 
+    /// The name of the bucket that a request is about.
+    pub(crate) fn bucket(&self, request: &Parts) -> Option<String> {
+        self.api.bucket(&host_of(request), request.uri.path())
+    }
+
     async fn serve(
         &self,
         parts: Parts,
@@ -169,7 +174,7 @@ impl<A: Api> Front<A> {
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
     }
 
-    fn answer(
+    pub(crate) fn answer(
         &self,
         failure: A::Failure,
         path: &str,
@@ -201,7 +206,7 @@ impl<A: Api> Handler for Front<A> {
         Box::pin(async move {
             let (parts, body) = request.into_parts();
             let (path, method, id) = (parts.uri.path().to_owned(), parts.method.clone(), info.id.clone());
-            let page = cors::Page::of(&parts).map(|page| (page, self.api.bucket(&host_of(&parts), &path)));
+            let page = cors::Page::of(&parts).map(|page| (page, self.bucket(&parts)));
             let mut endpoint = "Unknown";
             let done = self.serve(parts, body, info, &mut endpoint).await;
             let mut response = done.unwrap_or_else(|failure| {

@@ -27,6 +27,7 @@ pub mod lifecycle;
 pub mod limits;
 pub mod migration;
 mod objects;
+mod offline;
 mod overlay;
 pub mod reseal;
 mod rows;

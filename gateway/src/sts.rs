@@ -12,7 +12,6 @@ use crate::http::observe::Endpoint;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::{date, percent};
-use crate::s3::S3Api;
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::XmlWriter;
 use futures::StreamExt as _;
@@ -33,16 +32,16 @@ const ROLE: (RangeInclusive<u64>, u64) = (900..=43_200, 3600);
 const TOKEN: (RangeInclusive<u64>, u64) = (900..=129_600, 43_200);
 
 /// The handler of the S3 port, which serves both S3 and STS.
-pub struct WithSts {
-    s3: S3Api,
+pub struct WithSts<H> {
+    s3: H,
     gateway: Arc<Gateway>,
     env: Env,
     auth: AuthConfig,
 }
 
-impl WithSts {
+impl<H: Handler> WithSts<H> {
     /// `auth`: S3's.
-    pub fn new(s3: S3Api, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
+    pub fn new(s3: H, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
         // The action and its policy are in the body, which version 2 does not sign.
         Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
     }
@@ -225,7 +224,7 @@ fn refusal(error: &S3Error, id: &str) -> XmlWriter {
     xml
 }
 
-impl Handler for WithSts {
+impl<H: Handler> Handler for WithSts<H> {
     fn handle(
         &self,
         request: Request<RequestBody>,

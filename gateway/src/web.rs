@@ -13,6 +13,7 @@ use crate::http::observe::Endpoint;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
 use crate::http::{percent, vhost};
+use crate::offline::BucketHandler;
 use crate::s3::actions::{self, Call};
 use crate::s3::conceal;
 use crate::s3::error::{Code, S3Error};
@@ -249,6 +250,16 @@ fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     response
+}
+
+impl BucketHandler for Web {
+    fn bucket_name(&self, request: &Parts) -> Option<String> {
+        Some(self.bucket(&front::host_of(request)))
+    }
+
+    fn refuse_write(&self, _: &Parts, _: &RequestInfo) -> Option<Response<ResponseBody>> {
+        None
+    }
 }
 
 impl Handler for Web {

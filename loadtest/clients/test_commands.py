@@ -94,6 +94,7 @@ def test_no_change_takes_a_partial_name(cluster: Cluster, bucket: str, name: str
         f"bucket set {short} acl public-read",
         f"bucket set-quotas {short} --max-objects 1",
         f"bucket set-monotonic-reads {short} on",
+        f"bucket set-offline-reads {short} on",
         f"bucket alias {short} other",
         f"bucket snapshot {short}",
         f"bucket snapshot drop {short} a --yes",

@@ -411,6 +411,10 @@ def test_quotas_aliases_other_settings_and_deletion(home: Cluster, operator: Bro
     page.get_by_label("Maximum number of objects").fill("5")
     submit(page, "Save")
     assert home.ctl("bucket", "info", "scratch")["quotas"] == {"maxSize": 1 << 30, "maxObjects": 5}
+    for action, is_on in [("Enable", True), ("Disable", False)]:
+        press(page, f"{action} offline reads")
+        submit(page, action)
+        assert home.ctl("bucket", "info", "scratch")["offlineReads"] is is_on
     press(page, "Edit Tags")
     page.get_by_role("dialog").get_by_role("textbox").fill(
         "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"

@@ -456,6 +456,9 @@ pub struct BucketInfo {
     /// *Extension*: a read never returns older data than an earlier read.
     #[serde(default)]
     pub monotonic_reads: bool,
+    /// *Extension*: without a quorum, reads are answered from the reachable replicas. Gateways up to release 0.3 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_reads: Option<bool>,
     /// *Extension*: the number of shards of the bucket's index. Gateways before release 0.3 omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index_shards: Option<u16>,
@@ -550,6 +553,9 @@ pub struct UpdateBucket {
     /// *Extension*.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monotonic_reads: Option<bool>,
+    /// *Extension*: as in [`BucketInfo`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_reads: Option<bool>,
     /// *Extension*.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_class: Option<SetStorageClass>,

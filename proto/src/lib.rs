@@ -52,6 +52,7 @@ pub mod membership;
 pub mod message;
 pub mod one_way;
 mod preamble;
+pub mod reachable;
 pub mod refer;
 pub mod relay;
 pub mod releases;

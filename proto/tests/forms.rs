@@ -2,7 +2,8 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, reseal, sync, table,
+    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, reseal, stale, sync,
+    table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -74,6 +75,9 @@ fn messages_and_replies_keep_their_form() {
         operate::TakeSnapshot,
         operate::ReadFindings,
         reseal::ScanRows,
+        stale::ReadStaleRow,
+        stale::ReadStaleRange,
+        stale::ListStaleKeys,
         sync::ReadAhead,
         sync::ReadTotals,
         sync::ReadLeaves,

@@ -103,6 +103,20 @@ pub enum BucketCommand {
         /// Enable or disable monotonic reads
         switch: Switch,
     },
+    /// Enable offline reads: without a quorum, answer reads from the reachable copy
+    #[command(
+        long_about = "Enable offline reads: without a quorum, answer reads from the reachable copy.\n\n\
+        When off (the default), a site that is cut off from the others answers 503. When on, it serves downloads, listings and \
+        the website from its own storage node, with the header `x-hayloft-stale: true`. Writes still fail. The site does not \
+        learn of changes made elsewhere until it is reconnected: deleted objects stay readable there, and revoked keys keep \
+        reading. The command needs a quorum, so run it before an outage."
+    )]
+    SetOfflineReads {
+        /// Name or id of the bucket
+        bucket: String,
+        /// Enable or disable offline reads
+        switch: Switch,
+    },
     /// Set a bucket's size and object quotas
     #[command(long_about = "Set a bucket's size and object quotas.\n\n\
         Both S3 objects and K2V items count. Parts of unfinished uploads have a separate allowance of the same \
@@ -303,6 +317,7 @@ pub(super) async fn run(client: &Client, command: &BucketCommand) -> anyhow::Res
                 UpdateBucket { monotonic_reads: Some(*switch == Switch::On), ..UpdateBucket::default() };
             setting::update(client, &info, &body).await.map(report)
         }
+        BucketCommand::SetOfflineReads { bucket, switch } => set_offline_reads(client, bucket, *switch).await,
         BucketCommand::SetQuotas { bucket, max_size, max_objects } => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let quotas = Quotas {
@@ -353,6 +368,16 @@ async fn create(client: &Client, options: &CreateOptions) -> anyhow::Result<Repo
         bucket.id
     );
     Ok(Report::new(json, text))
+}
+
+async fn set_offline_reads(client: &Client, bucket: &str, switch: Switch) -> anyhow::Result<Report> {
+    let (_, info) = find_exact_bucket(client, bucket).await?;
+    anyhow::ensure!(
+        info.offline_reads.is_some(),
+        "cannot change offline reads, because the gateway is too old for them: upgrade it first"
+    );
+    let change = UpdateBucket { offline_reads: Some(switch == Switch::On), ..UpdateBucket::default() };
+    setting::update(client, &info, &change).await.map(report)
 }
 
 async fn set_class(

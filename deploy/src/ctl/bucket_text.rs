@@ -77,6 +77,7 @@ fn show(bucket: &BucketInfo) -> String {
         ("Size limit", quota(bucket.quotas.max_size, human_size)),
         ("Object limit", quota(bucket.quotas.max_objects, |value| value.to_string())),
         ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
+        ("Offline reads", if bucket.offline_reads == Some(true) { "on" } else { "off" }.into()),
         ("Index shards", bucket.index_shards.map_or("unknown".into(), |shards| shards.to_string())),
         ("Versioning", versioning(bucket).into()),
     ];
@@ -265,7 +266,7 @@ mod tests {
                 {"accessKeyId": "GK1", "name": "app", "bucketLocalAliases": ["pics"],
                  "permissions": {"read": true, "write": true, "owner": false}}],
             "websiteAccess": false, "quotas": {"maxSize": 1000, "maxObjects": null}, "objects": 2, "bytes": 1500,
-            "monotonicReads": true, "items": 7, "itemBytes": 2000,
+            "monotonicReads": true, "offlineReads": true, "items": 7, "itemBytes": 2000,
             "unfinishedUploads": 0, "unfinishedMultipartUploads": 0, "unfinishedMultipartUploadParts": 0,
             "unfinishedMultipartUploadBytes": 0,
         });
@@ -275,6 +276,7 @@ mod tests {
         assert!(text.contains("Size limit:         1.0 kB\n"), "{text}");
         assert!(text.contains("Object limit:       none\n"), "{text}");
         assert!(text.contains("Monotonic reads:    on\n"), "{text}");
+        assert!(text.contains("Offline reads:      on\n"), "{text}");
         assert!(text.contains("RW-     GK1  app   pics        unknown\n"), "{text}");
         assert!(text.contains("Public:             unknown\n") && text.contains("too old"), "{text}");
     }

@@ -130,6 +130,7 @@ impl Admin {
         let settings = self.gateway.control.read_settings(id).await?;
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
         let (storage_class, conversion) = (settings.default_class()?, settings.class_conversion()?);
+        let offline_reads = Some(settings.has_offline_reads());
         let shown = |kind: &Kind| {
             let json = settings.row.document(kind.number)?;
             let damaged = |e| DomainError::Damaged { detail: format!("the setting `{}`: {e}", kind.name) };
@@ -159,6 +160,7 @@ impl Admin {
             lifecycle_rules: list("lifecycle", "Rule"),
             quotas: shown_quotas(&row),
             monotonic_reads: row.monotonic_reads.value,
+            offline_reads,
             index_shards: Some(row.index_shards),
             storage_class,
             class_conversion: conversion.as_ref().map(shown_conversion),
@@ -218,6 +220,9 @@ impl Admin {
         }
         if let Some(on) = request.monotonic_reads {
             self.gateway.control.set_monotonic_reads(id, on).await?;
+        }
+        if let Some(on) = request.offline_reads {
+            self.gateway.control.set_offline_reads(id, on).await?;
         }
         if let Some(SetStorageClass { default, convert_existing }) = request.storage_class {
             self.gateway.control.set_default_class(id, default, convert_existing).await?;

@@ -115,6 +115,7 @@ fn bucket_details(body: &Value) -> String {
     let fields = [
         switch("website", &body["websiteAccess"]["enabled"]),
         switch("monotonic reads", &body["monotonicReads"]),
+        switch("offline reads", &body["offlineReads"]),
         rules("CORS", &body["corsRules"]),
         rules("lifecycle", &body["lifecycleRules"]),
         quotas,

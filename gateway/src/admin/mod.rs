@@ -159,6 +159,7 @@ impl From<DomainError> for AdminError {
             | E::Origin { .. }
             | E::NoSpace { .. }
             | E::SpoolFull { .. }
+            | E::NoReachableCopy { .. }
             | E::Overloaded { .. }
             | E::Contention
             | E::Overtaken => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),

@@ -44,6 +44,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         | E::AllowBucketKey
         | E::DenyBucketKey => &[
             "monotonicReads",
+            "offlineReads",
             "indexShards",
             "settings",
             "items",

@@ -7,10 +7,10 @@
 //! create the same name concurrently, one wins and the other's bucket is deleted. Deleting a bucket first checks its contents,
 //! so it starts in `objects::bucket`.
 
-use super::Control;
 use super::shards::{check_count, default_count, spreading_id};
 use super::types::{Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket};
 use super::usage::count_objects;
+use super::{Control, Source};
 use crate::error::DomainError;
 use crate::rows::all;
 use hayloft_common::crdt::{Lww, LwwMap};
@@ -43,7 +43,7 @@ impl Control {
         let local = row.as_ref().and_then(|row| row.local_aliases.get(name)).and_then(|alias| alias.value);
         let id = match local {
             Some(id) => id,
-            None => self.alias_target(name, fresh).await?.ok_or_else(|| no_such_bucket(name))?,
+            None => self.alias_target(name, fresh).await?.ok_or_else(|| self.missing_bucket(name))?,
         };
         let bucket = self.bucket_of(id, name, fresh).await?;
         let given =
@@ -58,8 +58,18 @@ impl Control {
         {
             return Ok(bucket);
         }
-        let id = self.alias_target(name, true).await?.ok_or_else(|| no_such_bucket(name))?;
+        let id = self.alias_target(name, true).await?.ok_or_else(|| self.missing_bucket(name))?;
         self.bucket_of(id, name, true).await
+    }
+
+    /// The error for a name without a bucket. Stale records cannot tell that there is none.
+    fn missing_bucket(&self, name: &str) -> DomainError {
+        match self.source {
+            Source::Quorum => no_such_bucket(name),
+            Source::ReachableReplicas => {
+                DomainError::unavailable(format!("no quorum, and no reachable replica knows bucket {name}"))
+            }
+        }
     }
 
     async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> Result<Arc<Bucket>, DomainError> {
@@ -67,9 +77,13 @@ impl Control {
         let row = match cached {
             Some(row) => BucketRow::clone(&row),
             None => self.bucket_row(id).await.map_err(|error| match error {
-                DomainError::NoSuchBucket { .. } => no_such_bucket(name),
+                DomainError::NoSuchBucket { .. } => self.missing_bucket(name),
                 error => error,
             })?,
+        };
+        let row = match self.source {
+            Source::Quorum => row,
+            Source::ReachableReplicas => Box::pin(self.for_offline_reads(row)).await?,
         };
         Ok(Arc::new(Bucket { name: name.to_owned(), row }))
     }

@@ -2,6 +2,7 @@
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use std::borrow::Borrow;
 use std::hash::Hash;
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -42,6 +43,17 @@ impl<K: Hash + Eq + Clone, V: Clone> Aged<K, V> {
     /// Like `get`, but does not mark the entry as used.
     pub(crate) fn peek(&self, key: &K) -> Option<V> {
         self.entries.lock().peek(key).map(|entry| entry.value.clone())
+    }
+
+    /// Like `peek`, but only a value that `get` would return.
+    pub(crate) fn peek_valid<Q>(&self, now: Duration, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ?Sized,
+    {
+        let entries = self.entries.lock();
+        let entry = entries.peek(key).filter(|entry| now.saturating_sub(entry.loaded) <= self.max_age);
+        entry.map(|entry| entry.value.clone())
     }
 
     /// Puts in what was read by a read that began at `asked`; not over what is newer.
@@ -89,6 +101,8 @@ mod tests {
         let cache = Aged::new((10, s(30)));
         cache.put(s(10), "k", 1);
         cache.put(s(9), "k", 0);
+        assert_eq!(cache.peek_valid(s(40), &"k"), Some(1));
+        assert_eq!(cache.peek_valid(s(41), &"k"), None);
         assert_eq!(cache.get(s(40), &"k"), Some(1));
         assert_eq!(cache.get(s(41), &"k"), None);
     }

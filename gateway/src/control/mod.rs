@@ -8,6 +8,7 @@ mod keys;
 pub(crate) mod known;
 pub(crate) mod lease;
 mod names;
+pub(crate) mod offline_reads;
 mod quota;
 mod refresh;
 mod settings;
@@ -32,9 +33,18 @@ use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
 use usage::Usages;
 
+/// Where a [`Control`] gets its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    Quorum,
+    /// The records may be stale. Only buckets with offline reads can be resolved.
+    ReachableReplicas,
+}
+
 /// Keys, names, buckets and their settings. One for a gateway.
 pub struct Control {
     rows: Arc<Rows>,
+    source: Source,
     keys: Aged<KeyId, Arc<KeyRow>>,
     /// Of the admin interface. Not kept fresh: each is read again after a while.
     tokens: Aged<String, Arc<AdminTokenRow>>,
@@ -57,11 +67,17 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the task that keeps used records fresh.
-    pub(crate) fn new(rows: Arc<Rows>, config: &DomainConfig) -> Arc<Self> {
-        let cache = || (config.control_entries, config.control_max_age);
+    /// Starts the task that keeps used records fresh. Records of single replicas expire early instead, so that nothing is read
+    /// from them after an outage.
+    pub(crate) fn new(rows: Arc<Rows>, source: Source, config: &DomainConfig) -> Arc<Self> {
+        let max_age = match source {
+            Source::Quorum => config.control_max_age,
+            Source::ReachableReplicas => config.control_max_age.min(CONTROL_REFRESH),
+        };
+        let cache = || (config.control_entries, max_age);
         let control = Arc::new(Self {
             rows,
+            source,
             keys: Aged::new(cache()),
             tokens: Aged::new((config.control_entries, CONTROL_REFRESH)),
             names: Aged::new(cache()),
@@ -77,7 +93,9 @@ impl Control {
             last_targets: parking_lot::Mutex::default(),
             target_changes: tokio::sync::Mutex::default(),
         });
-        control.keep_fresh();
+        if source == Source::Quorum {
+            control.keep_fresh();
+        }
         control
     }
 

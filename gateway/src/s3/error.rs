@@ -202,6 +202,13 @@ impl S3Error {
     }
 }
 
+fn no_reachable_copy(detail: &str) -> S3Error {
+    tracing::warn!(detail, "offline read failed: no reachable storage node has a whole copy");
+    let text = "The object exists, but no reachable storage node has a whole copy of its data: it is erasure-coded, this site is a \
+                witness, or the data had not arrived here. Try again when another site is reachable.";
+    S3Error::new(Code::ServiceUnavailable, text)
+}
+
 impl From<DomainError> for S3Error {
     fn from(error: DomainError) -> Self {
         use DomainError as D;
@@ -279,6 +286,7 @@ impl From<DomainError> for S3Error {
                 let end = if is_unknown { OUTCOME_UNKNOWN } else { "Please try again." };
                 Self::new(Code::ServiceUnavailable, format!("Too few storage nodes are responding. {end}"))
             }
+            D::NoReachableCopy { detail } => no_reachable_copy(&detail),
             D::NoSpace { detail } => {
                 tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
                 Self::new(Code::InsufficientStorage, "The storage nodes have no space left.")

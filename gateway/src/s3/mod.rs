@@ -46,10 +46,13 @@ use crate::domain::Gateway;
 use crate::front::{Accepted, Api, ErrorContext, Front, Head};
 use crate::http::percent;
 use crate::http::query::Query;
+use crate::http::server::RequestInfo;
 use crate::http::vhost;
+use crate::offline::BucketHandler;
 use error::{Code, S3Error, S3Result};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use operation::{Level, Who};
 use operations::Row;
@@ -69,6 +72,19 @@ impl S3Api {
     pub fn new(gateway: Arc<Gateway>, env: Env, config: S3Config) -> Self {
         let auth = config.auth.clone();
         Self::of(S3 { gateway: gateway.clone(), config: Arc::new(config) }, gateway, env, auth)
+    }
+}
+
+impl BucketHandler for S3Api {
+    fn bucket_name(&self, request: &Parts) -> Option<String> {
+        self.bucket(request)
+    }
+
+    fn refuse_write(&self, request: &Parts, info: &RequestInfo) -> Option<S3Response> {
+        let text = "Too few storage nodes are reachable, so the bucket is read-only and nothing was written. Try again when another \
+                    site is reachable.";
+        let error = S3Error::new(Code::ServiceUnavailable, text);
+        Some(self.answer(error, request.uri.path(), &info.id, &request.method))
     }
 }
 

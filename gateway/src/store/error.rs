@@ -12,6 +12,9 @@ pub enum StoreError {
     /// Too few nodes answered. A write may have reached some of them.
     #[error("{0}")]
     Unavailable(String),
+    /// An offline read needs a block of which no reachable node has a whole copy.
+    #[error("{0}")]
+    NoReachableCopy(String),
     /// The storage nodes are out of disk space.
     #[error("{0}")]
     NoSpace(String),
@@ -38,6 +41,7 @@ impl From<StoreError> for DomainError {
         match error {
             // After a conflict a try with a version id of its own may succeed.
             StoreError::Unavailable(detail) | StoreError::Conflict(detail) => Self::unavailable(detail),
+            StoreError::NoReachableCopy(detail) => Self::NoReachableCopy { detail },
             StoreError::NoSpace(detail) => Self::NoSpace { detail },
             StoreError::SpoolFull(why) => Self::SpoolFull { why },
             StoreError::Damaged(detail) => Self::Damaged { detail },

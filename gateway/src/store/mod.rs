@@ -13,6 +13,8 @@ mod error;
 pub mod feed;
 pub mod items;
 mod local;
+pub(crate) mod reachable;
+mod refusing;
 
 use async_trait::async_trait;
 use bytes::Bytes;

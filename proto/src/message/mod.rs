@@ -14,6 +14,7 @@ pub mod membership;
 mod newer;
 pub mod operate;
 pub mod reseal;
+pub mod stale;
 pub mod sync;
 pub mod table;
 

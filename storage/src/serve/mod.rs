@@ -17,6 +17,7 @@ mod reseal;
 mod roster;
 mod shares;
 mod single_block;
+mod stale;
 mod sync;
 mod table;
 
@@ -37,6 +38,7 @@ use hayloft_proto::late::LateCalls;
 use hayloft_proto::message::block::{
     AwaitBlock, FindBlock, GetBlock, GetSlice, PassBlock, PutBlock, ReferBlocks,
 };
+use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
 use hayloft_proto::message::sync::HaveBlocks;
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Connection, Handler, Incoming};
@@ -46,8 +48,12 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
 
-/// The data requests that a node answers while it applies staged rows after a crash. None of them reads or writes an object's row.
-const WHILE_RECOVERING: [u16; 8] = [
+/// The data requests that a node answers while it applies staged rows after a crash. None of them writes an object's row, and those
+/// that read one accept that it is stale.
+const WHILE_RECOVERING: [u16; 11] = [
+    ReadStaleRow::METHOD,
+    ReadStaleRange::METHOD,
+    ListStaleKeys::METHOD,
     HaveBlocks::METHOD,
     PutBlock::METHOD,
     PassBlock::METHOD,
@@ -119,6 +125,11 @@ answers! {
         ReadRange => read_range,
         ListKeys => list_keys,
         ReadCounters => read_counters,
+    }
+    stale {
+        ReadStaleRow => read_stale_row,
+        ReadStaleRange => read_stale_range,
+        ListStaleKeys => list_stale_keys,
     }
     cas {
         PrepareRow => prepare_row,

@@ -40,6 +40,8 @@ numbers! {
     NOTIFICATION = 16,
     REPLICATION = 17,
     STORAGE_CLASS = 18,
+    /// The bucket may be read without a quorum. The document is `{}`: only its presence counts.
+    OFFLINE_READS = 19,
     /// The lease of the gateway that applies the lifecycle rules.
     LIFECYCLE_LEASE = 10_000,
     /// The period of enabled versioning in which the bucket was found empty, so that it has no version `null`.
