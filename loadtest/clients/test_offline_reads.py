@@ -4,7 +4,6 @@ import dataclasses
 import http.client
 import os
 import pathlib
-import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,7 +14,7 @@ import pytest
 import shares
 from botocore.config import Config
 from botocore.exceptions import ClientError, ReadTimeoutError
-from conftest import AWS, Cluster, contents, run, wait_for
+from conftest import AWS, Cluster, contents, has_ended, run, wait_for
 from links import Links
 from ports import free_port
 from shares import CODED, MIB, Json, Stored, put
@@ -39,15 +38,20 @@ class Site:
 
     def power_cycle(self) -> None:
         for process in self.processes():
-            shares.stop(process, signal.SIGKILL)
+            self.cluster.kill(process)
         for process in self.processes():
+            wait_for(lambda process=process: has_ended(process["pid"]))
+            self.log_file(process).unlink(missing_ok=True)
             self.cluster.restart(process)
         for process in self.processes():
             wait_for(lambda process=process: " is up" in self.log(process))
 
+    def log_file(self, process: Json) -> pathlib.Path:
+        return self.cluster.dir / f"{process['name']}.restarted.log"
+
     def log(self, process: Json) -> str:
-        """The output since `power_cycle`."""
-        return (self.cluster.dir / f"{process['name']}.restarted.log").read_text()
+        """The output since the last `power_cycle`."""
+        return self.log_file(process).read_text()
 
     def client(self, key: Json | None = None) -> Any:
         """A client that does not retry, so that no failure is hidden."""
@@ -194,14 +198,20 @@ def test_a_node_that_cannot_complete_its_last_uploads_serves_offline_reads(site:
     s3 = site.client()
     earlier = put(s3, "earlier", 2 * MIB)
     site.allow_offline_reads("dev")
-    impatient = site.cluster.client(retries=ONCE, read_timeout=1)
-    put(s3, "last", 100_000)
-    site.cut_off()
-    # The node has not noticed the outage, so it stages this upload's row.
-    with pytest.raises(ReadTimeoutError):
-        put(impatient, "unfinished", 100_000)
-    site.power_cycle()
-    log = "".join(site.log(process) for process in site.processes())
+    impatient = site.cluster.client(retries=ONCE, read_timeout=0.5)
+    # A checkpoint between the upload and the crash leaves nothing to recover, so this may take another attempt.
+    for _ in range(4):
+        put(s3, "last", 100_000)
+        site.cut_off()
+        # The node has not noticed the outage, so it stages this upload's row.
+        with pytest.raises(ReadTimeoutError):
+            put(impatient, "unfinished", 100_000)
+        site.power_cycle()
+        log = "".join(site.log(process) for process in site.processes())
+        if "completing uploads that were in progress" in log:
+            break
+        site.links.heal()
+        wait_for(lambda: not is_stale(s3.head_object(**earlier.request)))
     assert "completing uploads that were in progress" in log and "the uploads are complete" not in log
     earlier.check(s3)
     assert s3.list_objects_v2(Bucket="dev")["Contents"][0]["Key"] == "earlier"
