@@ -3,6 +3,7 @@
 use super::faults::ledger::Ledger;
 use super::knobs::Knobs;
 use super::quiet::on_a_changed_cluster;
+use super::time_bounds::is_staged;
 use super::world::World;
 use super::{inspect, settle};
 use crate::history::State;
@@ -30,12 +31,20 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
     };
     on_a_changed_cluster((None, &[NOW], true), change, |site| async move {
         let world = &site.world;
-        // Rows are staged only once the nodes have checkpoints.
-        assert!(site.put("t", 0, "first", 10_000, 0).await);
+        // Only an object's metadata has its key after a space.
+        let staged =
+            |key: &str| [1, 2].map(|host| is_staged(&[world.disk(host, 0)], format!(" {key}").as_bytes()));
+        // The first put creates the nodes' checkpoints.
+        for key in ["first", "prompt"] {
+            assert!(site.put("t", 0, key, 10_000, 0).await);
+        }
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(staged("prompt"), [true; 2]);
         world.network.add_uplink(&world.tester, world.hosts().filter(|host| world.zone(*host) == 0), 10_000);
         let start = Instant::now();
         assert!(site.put("t", 0, "photo", 240_000, 0).await, "{}", world.log.text());
         assert!(start.elapsed() > CALL_DEADLINE);
+        assert_eq!(staged("photo"), [false; 2]);
         site.get("t", 0, "photo", None).await.unwrap();
     });
 }

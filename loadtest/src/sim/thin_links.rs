@@ -5,8 +5,9 @@ use super::knobs::{Knobs, ThinLinks, ZONES};
 use super::net::{HostId, Inbound, Link};
 use super::quiet::on_a_changed_cluster;
 use super::world::World;
-use futures::future::join3;
+use futures::future::join;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
+use hayloft_proto::flow::RateLimits;
 use hayloft_storage::workers::Settings;
 use std::ops::Range;
 use std::time::Duration;
@@ -118,6 +119,28 @@ fn a_returning_node_is_sent_each_block_once() {
     });
 }
 
+#[test]
+fn an_upload_keeps_a_limit_in_every_ten_seconds() {
+    const LIMIT: u64 = 500_000;
+    in_three_homes(|site| async move {
+        let world = &site.world;
+        let gateway = world.membership(world.gateway_hosts().start).unwrap();
+        gateway.cluster().pool().flow().set_limits(RateLimits { upload: Some(LIMIT), download: None });
+        until_idle(world).await;
+        let mut upload = Box::pin(site.upload_in_parts(0, "backup", 3 * MIN_PART_SIZE));
+        let mut sent = Vec::new();
+        let uploaded = loop {
+            sent.push(world.network.sent_by_uplinks()[0]);
+            if let Ok(uploaded) = tokio::time::timeout(SECOND, &mut upload).await {
+                break uploaded;
+            }
+        };
+        assert!(uploaded, "{:#?}", failures(world));
+        let rates: Vec<u64> = sent.windows(11).map(|window| (window[10] - window[0]) / 10).collect();
+        assert!(rates.len() > 10 && rates.iter().all(|rate| rate.abs_diff(LIMIT) < LIMIT / 10), "{rates:?}");
+    });
+}
+
 /// A home's router reconnects. Its connections vanish without a reset, and it is offline for a while. It can then dial out, but its name
 /// still resolves to the old address for some seconds.
 async fn reconnect(world: &World, home: usize) {
@@ -138,9 +161,9 @@ async fn reconnect(world: &World, home: usize) {
     }
 }
 
-/// Lets `home` reconnect during an upload and a download, while the storage node of `down` is off. The download crosses the links only if
-/// that is node 0.
-fn transfers_survive_a_reconnect(home: usize, down: Option<HostId>) {
+/// The requests that fail if `home` reconnects while the storage node of `down` is off. An upload and a download are in progress, and two
+/// more requests begin before the gateway can have noticed the loss. Downloads cross the links only if node 0 is off.
+fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
     const LEN: u64 = 2 * MIN_PART_SIZE + MIB;
     in_three_homes(|site| async move {
         let world = &site.world;
@@ -152,40 +175,34 @@ fn transfers_survive_a_reconnect(home: usize, down: Option<HostId>) {
         }
         let fault = async {
             sleep(2 * SECOND).await;
-            reconnect(world, home).await;
+            println!("home {home} reconnects at {:.3?}, and node {down:?} is down", world.log.now());
+            let requests =
+                join(site.put("t", 0, "small", 100, 0), site.download_in_ranges(0, "old", MIB, MIB));
+            join(reconnect(world, home), requests).await.1
         };
-        let start = world.log.now();
-        let transfers = join3(
-            site.upload_in_parts(0, "new", LEN),
-            site.download_in_ranges(0, "old", LEN, 4 * MIB),
-            fault,
-        );
-        let (uploaded, downloaded, ()) = Box::pin(transfers).await;
-        assert!(uploaded && downloaded, "began at {start:.3?}: {:#?}", failures(world));
-        assert!(site.download_in_ranges(0, "new", LEN, LEN).await, "{:#?}", failures(world));
+        let transfers =
+            join(site.upload_in_parts(0, "new", LEN), site.download_in_ranges(0, "old", LEN, 4 * MIB));
+        let succeeded = Box::pin(join(transfers, fault)).await == ((true, true), (true, true));
+        let failures = failures(world);
+        assert_eq!(succeeded, failures.is_empty());
+        assert!(!succeeded || site.download_in_ranges(0, "new", LEN, LEN).await);
         assert!(site.violations.lock().is_empty());
-    });
+        failures
+    })
+}
+
+fn transfers_survive(cases: &[(usize, Option<HostId>)]) {
+    let failures = cases.iter().map(|(home, down)| (home, down, failures_of_a_reconnect(*home, *down)));
+    let failed: Vec<_> = failures.filter(|(_, _, failures)| !failures.is_empty()).collect();
+    assert!(failed.is_empty(), "{failed:#?}");
 }
 
 #[test]
 fn transfers_survive_a_reconnect_of_the_gateways_home() {
-    for down in [None, Some(0), Some(2)] {
-        println!("down: {down:?}");
-        transfers_survive_a_reconnect(0, down);
-    }
+    transfers_survive(&[(0, None), (0, Some(0)), (0, Some(2))]);
 }
 
 #[test]
 fn transfers_survive_a_reconnect_of_another_home() {
-    for home in [1, 2] {
-        transfers_survive_a_reconnect(home, None);
-    }
-}
-
-#[test]
-fn transfers_survive_a_reconnect_of_another_home_while_one_is_down() {
-    for down in [0, 2] {
-        println!("down: {down}");
-        transfers_survive_a_reconnect(1, Some(down));
-    }
+    transfers_survive(&[(1, None), (2, None), (1, Some(0)), (1, Some(2))]);
 }

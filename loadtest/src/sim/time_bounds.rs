@@ -1,7 +1,7 @@
 //! Checks in every run the time bounds on which garbage collection relies (`common/docs/garbage-collection.md`).
 //!
 //! - T1: a node has finished with a call that writes rows within `MESSAGE_LIFETIME` of when the caller issued it.
-//! - T2: a block and its reference are stored within the margin of the age guard. A relayed copy counts from the gateway's call.
+//! - T2: a block and its reference are stored within `TRANSFER_LIFETIME`. A relayed copy counts from the gateway's call.
 //! - T3: rows that come with a block are neither staged nor written if the body arrived more than `CALL_DEADLINE` after the head, or
 //!   too late for T1.
 //!
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::times::{CALL_DEADLINE, COMMIT_MAX_AGE, MESSAGE_LIFETIME, MIN_UNCOMMITTED_AGE};
+use hayloft_common::times::{CALL_DEADLINE, MESSAGE_LIFETIME, TRANSFER_LIFETIME};
 use hayloft_proto::body::Body;
 use hayloft_proto::bridge::Bridge;
 use hayloft_proto::cluster::Cluster;
@@ -34,9 +34,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-
-/// The time between the last commit that the age guard allows and the first deletion of uncommitted references.
-const AGE_GUARD_MARGIN: Duration = MIN_UNCOMMITTED_AGE.saturating_sub(COMMIT_MAX_AGE);
 
 const fn named<M: Message>() -> (u16, &'static str) {
     (M::METHOD, M::NAME)
@@ -142,17 +139,17 @@ impl Receiver {
         let paused = pauses.map(|(from, to)| to.unwrap_or(now).saturating_sub(start.max(*from))).sum();
         now.saturating_sub(start).saturating_sub(paused)
     }
+}
 
-    /// Rows reach a data disk only in redo records. A file that a fault has made unreadable cannot be replayed either.
-    fn has_on_disk(&self, row: &[u8]) -> bool {
-        self.disks.iter().any(|disk| {
-            disk.files().iter().any(|path| {
-                let bytes =
-                    disk.open(path, Access::Read).and_then(|file| file.read_range(0, file.len()? as usize));
-                bytes.is_ok_and(|bytes| memchr::memmem::find(&bytes, row).is_some())
-            })
+/// Rows reach a data disk only in redo records. A file that a fault has made unreadable cannot be replayed either.
+pub(super) fn is_staged(disks: &[MemoryDisk], row: &[u8]) -> bool {
+    disks.iter().any(|disk| {
+        disk.files().iter().any(|path| {
+            let bytes =
+                disk.open(path, Access::Read).and_then(|file| file.read_range(0, file.len()? as usize));
+            bytes.is_ok_and(|bytes| memchr::memmem::find(&bytes, row).is_some())
         })
-    }
+    })
 }
 
 /// Checks T1 when it is dropped, so that cancelled handlers are checked too.
@@ -215,7 +212,7 @@ impl Watched {
                 let chunk = body.poll_next_unpin(cx);
                 if matches!(chunk, Poll::Ready(None))
                     && (node.age(head_arrived) > CALL_DEADLINE || node.age(issued) > MESSAGE_LIFETIME)
-                    && (method == PutWhole::METHOD || !node.has_on_disk(&row))
+                    && (method == PutWhole::METHOD || !is_staged(&node.disks, &row))
                 {
                     *late_row.lock() = Some(row.clone());
                 }
@@ -225,12 +222,12 @@ impl Watched {
         }
         let answer = self.inner.handle(call).await;
         let (age, block) = (self.node.age(first_issued), put.block);
-        if answer.is_ok() && age > AGE_GUARD_MARGIN {
+        if answer.is_ok() && age > TRANSFER_LIFETIME {
             self.node.report("T2", &format!("stored block {block} {age:.1?} after its put was issued"));
         }
         let late_row = late_row.lock().take();
         let is_kept = |row: Vec<u8>| {
-            if method == PutWhole::METHOD { answer.is_ok() } else { self.node.has_on_disk(&row) }
+            if method == PutWhole::METHOD { answer.is_ok() } else { is_staged(&self.node.disks, &row) }
         };
         if late_row.is_some_and(is_kept) {
             self.node.report(

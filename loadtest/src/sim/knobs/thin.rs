@@ -4,6 +4,7 @@ use super::{Knobs, ThinLinks, ZONES, pick, rng};
 use crate::sim::options::Options;
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
+use hayloft_proto::flow::RateLimits;
 use hayloft_proto::limits::Limits;
 use rand::RngExt as _;
 use std::time::Duration;
@@ -11,6 +12,8 @@ use std::time::Duration;
 /// The share of the seeds that have thin links. Such a run moves megabytes, and costs as much as several others.
 const SHARE: f64 = 0.04;
 const UPLINKS_MBIT: [u64; 5] = [2, 5, 10, 20, 40];
+/// Bandwidth limits, in bytes per second. Some are above the uplink.
+const LIMITS: [Option<u64>; 5] = [None, None, Some(125_000), Some(500_000), Some(2_000_000)];
 /// See [`Knobs::size_unit`].
 const SIZE_UNIT: u64 = 16 << 10;
 /// The uploads of `transfers::run` and of the other clients.
@@ -20,7 +23,8 @@ const CROSSINGS: u64 = 4;
 
 impl ThinLinks {
     pub(in crate::sim) fn new(uplinks_mbit: [u64; ZONES], backlog: u64) -> Self {
-        Self { uplinks: uplinks_mbit.iter().map(|mbit| mbit * 125_000).collect(), backlog }
+        let uplinks = uplinks_mbit.iter().map(|mbit| mbit * 125_000).collect();
+        Self { uplinks, limits: vec![RateLimits::default(); ZONES], backlog }
     }
 }
 
@@ -33,7 +37,8 @@ impl Knobs {
     /// The longest that a request may wait for bandwidth. It is added to the clients' timeout and to the liveness bound.
     pub(in crate::sim) fn queueing_time(&self) -> Duration {
         let Some(thin) = &self.thin else { return Duration::ZERO };
-        let slowest = thin.uplinks.iter().min();
+        let limits = thin.limits.iter().flat_map(|limits| [limits.upload, limits.download]).flatten();
+        let slowest = limits.chain(thin.uplinks.iter().copied()).min();
         slowest.map_or(Duration::ZERO, |rate| Duration::from_secs(CROSSINGS * thin.backlog / rate))
     }
 
@@ -45,7 +50,12 @@ impl Knobs {
         }
         let uplinks = [(); ZONES].map(|()| pick(random, &UPLINKS_MBIT));
         let uplinks = if random.random_bool(0.5) { [uplinks[0]; ZONES] } else { uplinks };
-        self.thin = Some(ThinLinks::new(uplinks, BACKLOG));
+        let mut thin = ThinLinks::new(uplinks, BACKLOG);
+        if random.random_bool(0.5) {
+            thin.limits
+                .fill_with(|| RateLimits { upload: pick(random, &LIMITS), download: pick(random, &LIMITS) });
+        }
+        self.thin = Some(thin);
         self.domain.block_size = DEFAULT_BLOCK_SIZE;
         self.domain.block_ram_buffer_max = pick(random, &[8, 16, 128]) * DEFAULT_BLOCK_SIZE;
         self.domain.block_relay =

@@ -2,6 +2,7 @@
 
 use crate::sim::net::{HostId, Inbound};
 use crate::sim::options::{Dishonesty, Encryption, Members};
+use hayloft_proto::flow::RateLimits;
 
 /// The nodes that accept no connections from other zones.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +16,8 @@ pub(in crate::sim) struct Nat {
 pub(in crate::sim) struct ThinLinks {
     /// For each zone.
     pub(in crate::sim) uplinks: Vec<u64>,
+    /// For each zone: the limits of each of its daemons.
+    pub(in crate::sim) limits: Vec<RateLimits>,
     /// The bytes that clients may be transferring at once, and that a request may therefore have to wait for.
     pub(in crate::sim) backlog: u64,
 }

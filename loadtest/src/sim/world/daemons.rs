@@ -171,6 +171,9 @@ impl World {
     /// Connects the cluster handle of a daemon that has just started to the simulation.
     fn attach(&self, host: HostId, cluster: &Cluster) {
         self.time_bounds.watch_caller(self.id(host), cluster);
+        if let Some(thin) = &self.knobs.thin {
+            cluster.pool().flow().set_limits(thin.limits[self.zone(host)]);
+        }
     }
 
     /// A daemon that can't start ends, and is started again until it can.
