@@ -21,6 +21,7 @@ mod domain_support;
 mod domain_tombstones;
 mod domain_versions;
 mod domain_windows;
+mod http_backpressure;
 mod k2v_items;
 mod k2v_polls;
 mod layout_changes;

@@ -40,7 +40,18 @@ impl Socket {
         self.set("the receive buffer", |socket| match bytes {
             Some(bytes) => socket.set_recv_buffer_size(bytes),
             // An older kernel gets the largest fixed size that it allows.
-            None => unlock_buffers(socket).or_else(|_| socket.set_recv_buffer_size(i32::MAX as usize / 2)),
+            None => set_option(socket, SO_BUF_LOCK, 0)
+                .or_else(|_| socket.set_recv_buffer_size(i32::MAX as usize / 2)),
+        });
+    }
+
+    /// Lets the peer send about `bytes` before they are read, as far as `net.ipv4.tcp_rmem` allows. `SO_RCVBUF` has a much lower cap, but
+    /// the kernel also makes room for a low-water mark, and keeps it when the mark is removed.
+    pub fn enlarge_receive_buffer(&self, bytes: i32) {
+        self.limit_receive_buffer(None);
+        self.set("the low-water mark", |socket| {
+            set_option(socket, libc::SO_RCVLOWAT, bytes)?;
+            set_option(socket, libc::SO_RCVLOWAT, 1)
         });
     }
 
@@ -53,12 +64,11 @@ impl Socket {
     }
 }
 
-fn unlock_buffers(socket: &SockRef<'_>) -> io::Result<()> {
-    let locks: libc::c_int = 0;
-    let (value, length) = ((&raw const locks).cast(), size_of_val(&locks) as libc::socklen_t);
+/// For options that `socket2` lacks.
+fn set_option(socket: &SockRef<'_>, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
+    let (pointer, length) = ((&raw const value).cast(), size_of_val(&value) as libc::socklen_t);
     #[expect(unsafe_code, reason = "the socket is open, and the call reads `length` bytes of a live integer")]
-    let result =
-        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, SO_BUF_LOCK, value, length) };
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, option, pointer, length) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 

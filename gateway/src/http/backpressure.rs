@@ -1,11 +1,13 @@
 //! Keeps an HTTP/1 client from timing out while the gateway holds back its upload.
 //!
 //! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a thin link, the
-//! buffers of both ends hold more than a minute of data. Two measures prevent that timeout:
+//! buffers of both ends hold more than a minute of data. Three measures prevent timeouts:
 //!
 //! - The receive buffer of an upload that is held back is made small, so that less is accepted than can be sent soon.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
+//! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too thin for
+//!   that, the receive buffer is enlarged to take the rest of a part. The client then only waits for the response.
 
 use super::body::ReadToEnd;
 use super::io::Activity;
@@ -18,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RECEIVE_BUFFER: usize = 128 << 10;
 /// Checks before the first interim byte, and between the others. Clients wait at least 30 seconds.
 const CHECKS_PER_BYTE: u32 = 15;
+/// Checks without a read after which the receive buffer is enlarged, and its size then: the usual size of a part.
+const CHECKS_UNTIL_STARVED: u32 = 20;
+const LARGE_RECEIVE_BUFFER: i32 = 8 << 20;
 const INTERIM_START: &[u8] = b"HTTP/1.1 100 Continue\r\nx-hayloft-wait: ";
 const INTERIM_END: &[u8] = b"\r\n\r\n";
 
@@ -34,16 +39,21 @@ impl<'a> Backpressure<'a> {
     }
 
     pub(super) async fn watch(mut self, body: &ReadToEnd, socket: &Socket) -> Infallible {
-        let (mut read, mut checks) = (0, 0);
+        let (mut read, mut checks, mut unread_checks, mut is_enlarged) = (0, 0, 0, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             checks += 1;
             let has_moved = std::mem::replace(&mut read, body.bytes()) != read;
+            unread_checks = if has_moved || body.get() || body.is_awaited() { 0 } else { unread_checks + 1 };
             if body.is_awaited() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;
             }
-            if !has_moved && !body.get() {
+            if unread_checks == CHECKS_UNTIL_STARVED && self.accepts_interim && read > 0 {
+                is_enlarged = true;
+                self.activity.limit_receive_buffer(socket, None);
+                socket.enlarge_receive_buffer(LARGE_RECEIVE_BUFFER);
+            } else if unread_checks > 0 && !is_enlarged {
                 self.activity.limit_receive_buffer(socket, Some(RECEIVE_BUFFER));
             }
             // Once bytes have been read, hyper has sent its own `100 Continue`, and sends nothing more before the response.
