@@ -393,7 +393,7 @@ async fn an_idle_connection_on_demand_is_closed_and_the_next_call_dials_again() 
 async fn a_transfer_outlasts_its_deadline_while_it_moves_but_a_hung_handler_does_not() {
     let (a, b) = memory_pair(quick_limits()).await;
     a.pool.flow().set_limits(RateLimits { upload: Some(MIN_LIMIT), download: None });
-    let (block, began) = (noise(1 << 20), tokio::time::Instant::now());
+    let (block, began) = (noise(256 << 10), tokio::time::Instant::now());
     let deadline = options(Class::Bulk).deadline;
     let send =
         |method, body: Bytes| a.pool.call(b.id, options(Class::Bulk), method, Bytes::new(), body.into());
@@ -401,7 +401,7 @@ async fn a_transfer_outlasts_its_deadline_while_it_moves_but_a_hung_handler_does
         assert_eq!(send(HANG, noise(1000)).await.err(), Some(RpcError::Timeout));
         assert!(began.elapsed() < 2 * deadline, "the other transfers kept it alive");
     };
-    let (answers, ()) = tokio::join!(join_all((0..3).map(|_| send(DIGEST, block.clone()))), hung);
+    let (answers, ()) = tokio::join!(join_all((0..12).map(|_| send(DIGEST, block.clone()))), hung);
     assert!(answers.into_iter().all(|answer| answer.unwrap().0 == digest(&block)));
     assert!(began.elapsed() > 3 * deadline, "{:?}", began.elapsed());
 }

@@ -4,9 +4,10 @@
 
 use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
+use super::knobs::Knobs;
 use super::net::HostId;
 use super::options::Bug;
-use super::quiet::{keep_versions, on_a_cluster, put};
+use super::quiet::{keep_versions, on_a_changed_cluster, on_a_cluster, put};
 use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
 use hayloft_gateway::domain::Precondition;
 use std::time::Duration;
@@ -16,6 +17,11 @@ const HOUR: Duration = Duration::from_hours(1);
 const SECOND: Duration = Duration::from_secs(1);
 /// Gateways come behind the three storage nodes.
 const GATEWAY: HostId = 3;
+
+/// For a write that must reach one node only. That node would otherwise bridge the gateway to the others.
+fn no_bridges(knobs: &mut Knobs) {
+    knobs.rpc.max_bridged = 0;
+}
 
 /// Puts an object of so many bytes, which are its value, and notes what the client was told.
 async fn write(
@@ -149,7 +155,7 @@ async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
 
 #[test]
 fn who_builds_on_a_delete_takes_its_marker_along() {
-    let run = |bug| on_a_cluster(bug, &[Duration::ZERO], true, a_marker_on_one_node);
+    let run = |bug| on_a_changed_cluster((bug, &[Duration::ZERO], true), no_bridges, a_marker_on_one_node);
     assert_eq!(run(None), (false, true));
     assert_eq!(run(Some(Bug::ChangesUnseen)), (false, false));
 }
@@ -173,7 +179,7 @@ fn promises_must_outlive_their_nodes() {
 
 #[test]
 fn what_a_condition_failed_on_must_stay() {
-    let run = |bug| on_a_cluster(bug, &[Duration::ZERO; 2], false, a_row_on_one_node);
+    let run = |bug| on_a_changed_cluster((bug, &[Duration::ZERO; 2], false), no_bridges, a_row_on_one_node);
     let good = run(None);
     assert!(is_explained(&good), "{good:#?}");
     let bad = run(Some(Bug::NoWriteBack));

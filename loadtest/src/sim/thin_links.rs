@@ -162,7 +162,7 @@ async fn reconnect(world: &World, home: usize) {
 }
 
 /// The requests that fail if `home` reconnects while the storage node of `down` is off. An upload and a download are in progress, and two
-/// more requests begin before the gateway can have noticed the loss. Downloads cross the links only if node 0 is off.
+/// more requests follow the reconnect. Downloads cross the links only if node 0 is off.
 fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
     const LEN: u64 = 2 * MIN_PART_SIZE + MIB;
     in_three_homes(|site| async move {
@@ -176,9 +176,9 @@ fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
         let fault = async {
             sleep(2 * SECOND).await;
             println!("home {home} reconnects at {:.3?}, and node {down:?} is down", world.log.now());
-            let requests =
-                join(site.put("t", 0, "small", 100, 0), site.download_in_ranges(0, "old", MIB, MIB));
-            join(reconnect(world, home), requests).await.1
+            reconnect(world, home).await;
+            sleep(15 * SECOND).await;
+            join(site.put("t", 0, "small", 100, 0), site.download_in_ranges(0, "old", MIB, MIB)).await
         };
         let transfers =
             join(site.upload_in_parts(0, "new", LEN), site.download_in_ranges(0, "old", LEN, 4 * MIB));
