@@ -254,6 +254,26 @@ async fn a_gateway_that_has_given_up_the_lease_begins_no_upload_of_an_old_versio
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_that_gives_up_the_lease_replaces_the_outdated_object_that_it_wrote() {
+    let world = World::new(4, true).await;
+    let delivery = world.replicate(false).await;
+    world.other.state.lock().upload_time_per_byte = Duration::from_secs(10);
+    world.write("k", b"1").await;
+    sleep(Duration::from_secs(5)).await;
+    world.write("k", b"2").await;
+    // The first upload ends and leaves the key to the second job, which fails and waits for its retry.
+    sleep(Duration::from_secs(10)).await;
+    world.other.state.lock().is_down = true;
+    sleep(Duration::from_secs(15)).await;
+    let written = || world.other.state.lock().written.iter().map(|(_, body)| body[0]).collect::<Vec<_>>();
+    assert_eq!(written(), b"1");
+    world.other.state.lock().is_down = false;
+    delivery.stop().await;
+    sleep(SETTLE).await;
+    assert_eq!(written(), b"12");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_multipart_object_keeps_its_etag_or_gets_a_mark() {
     for has_standard_etags in [true, false] {
         let world = World::new(5, false).await;

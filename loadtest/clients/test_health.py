@@ -17,8 +17,10 @@ from metrics import scrape
 
 # Of errors, repairs and waits there are none while all is well. What is 0 by nature stands here too.
 MAY_REST = re.compile(
-    r"hayloft_bandwidth_bytes_per_second|error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|"
+    r"error|timeout|failed|corruption|resync|worker|gc_todo|disconnected_time|compression_level|ignored|"
     r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_stored_bytes|rejected|"
+    # Only traffic with other zones is counted.
+    r"hayloft_bandwidth_bytes_per_second|"
     # These are zero in a cluster with neither erasure coding nor a witness.
     r"_fragment|_trim_bytes|_without_spare|_coded_|_witness_spool_"
 )

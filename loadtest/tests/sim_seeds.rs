@@ -165,6 +165,12 @@ fn more_seeds_pass_on_thin_links() {
 }
 
 #[test]
+fn a_bridge_proposes_no_layout_when_slow_links_delay_the_storage_nodes() {
+    let report = simulate(&Options { seed: 1014, seconds: Some(10), thin: Some(true), ..Options::default() });
+    assert!(report.passed(), "{}", report.explain(3));
+}
+
+#[test]
 fn machines_join_and_are_removed_behind_nat() {
     let options = Options { members: Some(Members::Joining), nat: Some(true), ..options(JOINING) };
     let done = ["put: ok", "join: admitted", "join: token was used", "removal: cut off", "roles: refused"];

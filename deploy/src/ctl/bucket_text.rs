@@ -77,7 +77,7 @@ fn show(bucket: &BucketInfo) -> String {
         ("Size limit", quota(bucket.quotas.max_size, human_size)),
         ("Object limit", quota(bucket.quotas.max_objects, |value| value.to_string())),
         ("Monotonic reads", if bucket.monotonic_reads { "on" } else { "off" }.into()),
-        ("Offline reads", if bucket.offline_reads == Some(true) { "on" } else { "off" }.into()),
+        ("Offline reads", bucket.offline_reads.map_or("unknown", |on| if on { "on" } else { "off" }).into()),
         ("Index shards", bucket.index_shards.map_or("unknown".into(), |shards| shards.to_string())),
         ("Versioning", versioning(bucket).into()),
     ];

@@ -2,6 +2,7 @@
 //!
 //! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
 //! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
+//! A job may leave that repair to the key's next job, and takes it back if the worker ends before that one is done.
 
 use super::queue::Job;
 use crate::domain::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
@@ -43,6 +44,8 @@ pub(super) trait WorkerHandle: Sync {
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) has_written: bool,
+    /// What it has written is outdated, and the key's next job must replace it.
+    pub(super) is_outdated: bool,
     /// Named versions that can never be sent.
     pub(super) skipped: Vec<VersionName>,
 }
@@ -81,9 +84,9 @@ impl Replica {
             let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
             return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
         }
-        let mut is_new = std::mem::take(&mut job.is_new);
+        let is_new = std::mem::take(&mut job.is_new);
         let last = self.send_versions(key, job, progress, worker).await?;
-        let mut current = self.read(key, last.is_some()).await?;
+        let current = self.read(key, last.is_some()).await?;
         if last.is_none() && worker.has_ended() {
             return Ok(());
         }
@@ -91,12 +94,31 @@ impl Replica {
             // The current object is tried once more below, and reported under its key.
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
         }
-        let mut has_changed = last.is_some() && current.is_some();
-        if has_changed && is_unchanged(last.as_ref(), current.as_ref()) {
+        progress.is_outdated = last.is_some() && current.is_some();
+        if progress.is_outdated && is_unchanged(last.as_ref(), current.as_ref()) {
+            progress.is_outdated = false;
             return Ok(());
         }
+        self.converge(key, current, is_new, progress, worker).await
+    }
+
+    /// Replaces an outdated object that a job has written, after its worker has ended.
+    pub(super) async fn repair(&self, key: &str, worker: &impl WorkerHandle) -> Result<(), DomainError> {
+        let mut progress = Progress { is_outdated: true, ..Progress::default() };
+        self.converge(key, None, false, &mut progress, worker).await
+    }
+
+    /// Sends what the key holds until that stays unchanged. `current` is read again first if `progress` is outdated.
+    async fn converge(
+        &self,
+        key: &str,
+        mut current: Option<ObjectHead>,
+        mut is_new: bool,
+        progress: &mut Progress,
+        worker: &impl WorkerHandle,
+    ) -> Result<(), DomainError> {
         for _ in 0..MAX_ROUNDS {
-            if has_changed {
+            if progress.is_outdated {
                 if self.planted.has(PlantedBug::NoSecondRead) || event_arrives(worker, key).await {
                     return Ok(());
                 }
@@ -104,14 +126,16 @@ impl Replica {
             }
             let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new)).await;
             if matches!(update, Ok(Update::Nothing)) {
+                progress.is_outdated = false;
                 return Ok(());
             }
             progress.has_written |= update.is_ok();
             // An upload also fails when a client replaces the object meanwhile.
             if is_unchanged(current.as_ref(), self.read(key, true).await?.as_ref()) {
+                progress.is_outdated &= update.is_err();
                 return update.map(drop);
             }
-            has_changed = true;
+            progress.is_outdated = true;
         }
         Ok(())
     }

@@ -47,6 +47,8 @@ pub(super) struct Shared {
     read: Vec<Cursor>,
     /// The number of failures in a row, and the last error.
     errors: BTreeMap<Activity, (u32, String)>,
+    /// The keys whose last job has left an outdated object in the replica. Its task repairs that if the sender is dropped.
+    outdated: BTreeMap<String, oneshot::Sender<()>>,
 }
 
 pub(super) struct Worker<'a> {
@@ -86,6 +88,8 @@ struct Finished {
     rest: Job,
     progress: Progress,
     result: Result<(), DomainError>,
+    /// Releases the job's task, if that waits to repair an outdated object.
+    release: Option<oneshot::Sender<()>>,
 }
 
 /// The job for an event. `None` if the rules ask for nothing.
@@ -117,7 +121,13 @@ impl<'a> Worker<'a> {
         state: State,
         read: Vec<Cursor>,
     ) -> Self {
-        let shared = Shared { queue: Queue::default(), state, read, errors: BTreeMap::new() };
+        let shared = Shared {
+            queue: Queue::default(),
+            state,
+            read,
+            errors: BTreeMap::new(),
+            outdated: BTreeMap::new(),
+        };
         Self {
             subscription,
             replica: Arc::new(replica),
@@ -222,6 +232,7 @@ impl<'a> Worker<'a> {
                         rest: job,
                         progress: Progress::default(),
                         result: Err(DomainError::Internal("a replication task ended without a result".into())),
+                        release: None,
                     });
                     self.finish_job(&key, finished);
                 }
@@ -238,16 +249,36 @@ impl<'a> Worker<'a> {
         self.subscription.env.spawn("replicate object", async move {
             let mut progress = Progress::default();
             let result = replica.run(&key, &mut job, &mut progress, &worker).await;
+            let (release, released) = oneshot::channel();
+            let is_outdated = progress.is_outdated;
+            let release = is_outdated.then_some(release);
             // If the worker is gone, its successor repeats the job.
-            let _ = sender.send(Finished { rest: job, progress, result });
+            drop(sender.send(Finished { rest: job, progress, result, release }));
+            // That successor may be done with the key already, and would never see what this job wrote after it.
+            if is_outdated
+                && released.await.is_err()
+                && let Err(error) = replica.repair(&key, &worker).await
+            {
+                let bucket = &replica.copier.bucket.name;
+                tracing::warn!(bucket, key, %error, "cannot replace an outdated object in the replica; the next comparison will");
+            }
         });
         receiver
     }
 
-    fn finish_job(&self, key: &str, Finished { rest, progress, result }: Finished) {
+    fn finish_job(&self, key: &str, Finished { rest, progress, result, release }: Finished) {
         let (now, bucket) = (self.subscription.env.now(), &self.subscription.bucket.name);
-        let Shared { queue, state, .. } = &mut *self.shared.lock();
+        let Shared { queue, state, outdated, .. } = &mut *self.shared.lock();
         state.skipped_versions += progress.skipped.len() as u64;
+        let replaced = match release {
+            Some(release) => outdated.insert(key.to_owned(), release),
+            None if result.is_ok() => outdated.remove(key),
+            None => None,
+        };
+        if let Some(release) = replaced {
+            // Its task is gone only if the gateway is stopping.
+            let _ = release.send(());
+        }
         let Err(error) = result else {
             queue.finish(key, progress.has_written, now);
             state.clear_failure(key);

@@ -1,7 +1,7 @@
 //! The "layout" worker: advances a layout change to its next phase when the current one is complete, and starts queued layout changes
 //! (`common/docs/layout-phases.md`).
 //!
-//! Every storage node runs it. The reachable node with the lowest ID acts immediately and the others after increasing delays, so
+//! Of the storage nodes with a role, the reachable one with the lowest ID acts immediately and the others after increasing delays, so
 //! another takes over if one stops midway. Concurrent drivers are safe because each epoch is decided by consensus. Whether the data is
 //! complete is decided by [`may_advance`], from the progress that all nodes report.
 //!
@@ -105,7 +105,8 @@ impl LayoutDriver {
             let judged = judged.to_mut();
             judged.old.iter_mut().chain([&mut judged.current]).for_each(|layout| layout.shares.clear());
         }
-        if !may_advance(&judged, &node.control.membership.progress(), &down) {
+        // The others refuse proposals from a bridge, and from any other node without a role.
+        if !layout.has_role(node.id) || !may_advance(&judged, &node.control.membership.progress(), &down) {
             *ready = None;
             return None;
         }
