@@ -1,5 +1,5 @@
 # Built from deploy/compose/Containerfile and pushed to a registry of yours.
-image: hayloft:0.3.0
+image: hayloft:0.4.0
 
 storage:
   # Each on a machine of its own, which is its zone.

@@ -4,11 +4,11 @@
 //! are followed as in [`crate::fanout`].
 //!
 //! A block that crosses the link first waits for room in its window, and is then fetched from the site with the shortest queue. A node that
-//! is delivering does not count as slow: a duplicate would only take bandwidth from it.
+//! is delivering counts as slow only if another site has proved far faster. Otherwise a duplicate would only take bandwidth from it.
 
 use crate::calls::{Call, start};
 use crate::cluster::Cluster;
-use crate::distance::{self, queue_delay, stall_timeout};
+use crate::distance::{self, Cost, OUTRUN_INTERVAL, is_outrun, stall_timeout};
 use crate::error::{RemoteCode, RpcError};
 use crate::fanout::{FanoutError, MAX_EPOCH_RETRIES, Moves, has_reconnected};
 use crate::flow::Direction::Download;
@@ -154,7 +154,7 @@ async fn ask_replicas<M: Message, T>(
             // Biased, so that a ready result wins over the timer. The timer cannot starve, because any result ends the wait.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
-                () = until_overdue(cluster, &asked, length.expected), if !waiting.is_empty() => {
+                () = until_overdue(cluster, &asked, &waiting, length.expected), if !waiting.is_empty() => {
                     for request in &asked {
                         cluster.suspect(request.node);
                     }
@@ -199,12 +199,13 @@ fn take_best(
     waiting: &mut Vec<NodeId>,
     bytes: usize,
 ) -> Option<NodeId> {
-    let delay = |node: &NodeId| queue_delay(cluster, *node, Download, bytes);
-    if !delay(waiting.last()?).is_zero() {
+    let cost = |node: &NodeId, choices: &[NodeId]| distance::cost(cluster, *node, choices, Download, bytes);
+    if cost(waiting.last()?, waiting) != Cost::default() {
+        let choices = waiting.clone();
         let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
         waiting.sort_by_cached_key(|node| {
             let is_doubtful = !readers.contains(node) || layout.read_layout().is_witness(*node);
-            std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, delay(node)))
+            std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, cost(node, &choices)))
         });
     }
     waiting.pop()
@@ -239,14 +240,24 @@ impl Asked {
         let progress = meter.progress.last().filter(|_| is_unmeasured && pool.flow().is_remote(self.node));
         progress.map_or(self.at, |at| at.clamp(self.at, self.at + CALL_DEADLINE)) + timeout
     }
+
+    fn is_outrun(&self, cluster: &Cluster, others: &[NodeId], bytes: usize) -> bool {
+        cluster.pool().flow().is_remote(self.node)
+            && is_outrun(cluster, self.node, others, Download, bytes, self.at)
+    }
 }
 
-/// Completes when all calls are overdue.
-async fn until_overdue(cluster: &Cluster, asked: &[Asked], bytes: usize) {
-    while let Some(at) = asked.iter().map(|request| request.overdue_at(cluster, bytes)).max()
+/// Completes when each call is overdue, or outrun by one of `others`. A site that is outrun is then asked last for a while.
+async fn until_overdue(cluster: &Cluster, asked: &[Asked], others: &[NodeId], bytes: usize) {
+    let is_outrun = |request: &&Asked| request.is_outrun(cluster, others, bytes);
+    let in_time = || asked.iter().filter(|request| !is_outrun(request));
+    while let Some(at) = in_time().map(|request| request.overdue_at(cluster, bytes)).max()
         && at > Instant::now()
     {
-        tokio::time::sleep_until(at).await;
+        tokio::time::sleep_until(at.min(Instant::now() + OUTRUN_INTERVAL)).await;
+    }
+    for request in asked.iter().filter(is_outrun) {
+        cluster.pool().meter(request.node).backlog(Download).mark_overdue();
     }
 }
 

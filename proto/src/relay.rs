@@ -19,7 +19,7 @@
 use crate::body::Body;
 use crate::calls::start_all;
 use crate::cluster::{Cluster, NEAR};
-use crate::distance::{self, queue_delay, stall_timeout};
+use crate::distance::{self, OUTRUN_INTERVAL, is_detour, is_outrun, stall_timeout};
 use crate::error::{RemoteCode, RpcError};
 use crate::fanout::{self, FanoutError, Verdict};
 use crate::fetch;
@@ -50,14 +50,10 @@ use tokio::time::Instant;
 const MIN_PLANNED_BYTES: usize = 64 << 10;
 /// `auto`: a single block is relayed if the link needs longer than this for it.
 const SLOW_BLOCK: Duration = Duration::from_millis(100);
-/// The least time that the nodes of the quorum get before the others are sent the block directly.
-const MIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// A node that still moves is given up after this many times what another site needs for all blocks in flight.
-const SLOWNESS: u32 = 4;
 /// The least time that the other nodes get before a standby is sent the block. Its space is scarce.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node that took longer is chosen last.
-const OVERDUE_FOR: Duration = Duration::from_mins(1);
+/// How long it is remembered that a node has declined to relay.
+const DECLINED_FOR: Duration = Duration::from_mins(1);
 
 /// Puts blocks, and decides how.
 pub struct Relay {
@@ -66,8 +62,8 @@ pub struct Relay {
     late: Arc<LateCalls>,
     /// Bytes of the blocks that are being put.
     under_way: AtomicUsize,
-    /// When nodes were last waited for in vain.
-    overdue: Mutex<BTreeMap<NodeId, Instant>>,
+    /// When nodes last declined to relay a block.
+    declined: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// Who gets a block from whom.
@@ -109,7 +105,7 @@ impl Drop for UnderWay<'_> {
 impl Relay {
     /// `late` bounds what copies hold that nobody waits for.
     pub fn new(cluster: Arc<Cluster>, when: BlockRelay, late: Arc<LateCalls>) -> Self {
-        Self { cluster, when, late, under_way: AtomicUsize::new(0), overdue: Mutex::default() }
+        Self { cluster, when, late, under_way: AtomicUsize::new(0), declined: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -174,7 +170,9 @@ impl Relay {
             let (others, direct): (Vec<NodeId>, Vec<NodeId>) = set.iter().copied().partition(is_standby);
             if !others.is_empty() {
                 let is_prompt = |node: &NodeId| {
-                    self.cluster.pool().peer_stats(*node).connected && self.overdue_at(*node).is_none()
+                    let pool = self.cluster.pool();
+                    pool.peer_stats(*node).connected
+                        && pool.meter(*node).backlog(Upload).overdue_at().is_none()
                 };
                 let is_quorum = direct.len() >= self.cluster.write_quorum(set.len());
                 let is_usable = is_quorum && direct.iter().all(is_prompt);
@@ -201,40 +199,36 @@ impl Relay {
         let mut direct = set.to_vec();
         self.cluster.order(&mut direct);
         direct.sort_by_cached_key(|node| {
-            let delay = queue_delay(&self.cluster, *node, Upload, bytes);
-            (self.cluster.preference(*node).down, self.overdue_at(*node), delay)
+            let cost = distance::cost(&self.cluster, *node, set, Upload, bytes + self.handicap(*node));
+            (self.cluster.preference(*node).down, cost)
         });
         let others = direct.split_off(self.cluster.write_quorum(set.len()).min(set.len()));
         let standings: Vec<_> = direct.iter().map(|node| self.cluster.preference(*node)).collect();
         if others.is_empty() || standings.iter().any(|preference| preference.down) {
             return None;
         }
-        // A node that is reached through a bridge would pass the block on through it as well, over the bridge's uplink.
+        // A node behind a bridge would relay the block back to it, or through this site's link.
         let far = standings.iter().zip(&direct).position(|(s, node)| {
             s.elsewhere
                 && (always || is_thin || s.round_trip >= NEAR)
-                && self.cluster.pool().bridge_to(*node).is_none()
+                && !is_detour(&self.cluster, *node, set)
+                && self.cluster.pool().bridge_to(*node).is_none_or(|bridge| flow.is_remote(bridge))
         })?;
         Some(Plan { epoch, passer: Some(direct[far]), direct, others })
     }
 
-    fn overdue_at(&self, node: NodeId) -> Option<Instant> {
-        self.overdue.lock().get(&node).copied().filter(|at| at.elapsed() < OVERDUE_FOR)
+    /// The bytes that count as queued at `node` if it has declined to relay. Its uplink may be thin, and then another site should relay. But
+    /// that site may be the one that it cannot keep up with, so the other site gets only what it takes without delaying the client.
+    fn handicap(&self, node: NodeId) -> usize {
+        let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINED_FOR);
+        if has_declined { self.under_way.load(Ordering::Relaxed) } else { 0 }
     }
 
-    /// Whether `node` has stalled with a block of `bytes` that it was sent at `began`.
-    fn has_stalled(&self, node: NodeId, bytes: usize, began: Instant) -> bool {
+    /// Whether `node` has stalled with a block of `bytes` that it was sent at `began`, or is far slower than another of `all`.
+    fn is_overdue(&self, node: NodeId, all: &[NodeId], bytes: usize, began: Instant) -> bool {
         let moved_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
         moved_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
-    }
-
-    /// Whether a site has shown since `began` that it needs a fraction of that time for `bytes`. Then this link is not the bottleneck.
-    fn is_outrun(&self, nodes: &[NodeId], bytes: usize, began: Instant) -> bool {
-        let pool = self.cluster.pool();
-        let sites = nodes.iter().filter(|node| pool.flow().is_remote(**node));
-        let quickest =
-            sites.filter_map(|node| pool.meter(*node).backlog(Upload).time_since(began, bytes)).min();
-        quickest.is_some_and(|time| began.elapsed() > time * SLOWNESS) && !pool.flow().is_saturated()
+            || is_outrun(&self.cluster, node, all, Upload, bytes, began)
     }
 
     /// Whether a write quorum has the block.
@@ -251,23 +245,21 @@ impl Relay {
         };
         let mut calls: FuturesUnordered<Call> = direct.iter().map(first).collect();
         let (mut wanted, mut passed) = (direct.len(), false);
-        let (all, sharing) = ([&direct[..], &others[..]].concat(), self.under_way.load(Ordering::Relaxed));
+        let all = [&direct[..], &others[..]].concat();
         let mut silent = direct;
-        let mut check_at = began + if passer.is_none() { STANDBY_TIMEOUT } else { MIN_TIMEOUT };
+        let mut check_at = began + if passer.is_none() { STANDBY_TIMEOUT } else { OUTRUN_INTERVAL };
         while wanted > 0 {
             // Biased: an answer that is there beats the timer; the timer can't starve, since each call ends once.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
                 () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
-                    check_at = Instant::now() + MIN_TIMEOUT;
-                    let is_overdue = silent.iter().any(|node| self.has_stalled(*node, envelope.len(), began))
-                        || self.is_outrun(&all, sharing.max(self.under_way.load(Ordering::Relaxed)), began);
-                    if !is_overdue {
+                    check_at = Instant::now() + OUTRUN_INTERVAL;
+                    if !silent.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
                         continue;
                     }
                     for node in &silent {
                         self.cluster.suspect(*node);
-                        self.overdue.lock().insert(*node, Instant::now());
+                        self.cluster.pool().meter(*node).backlog(Upload).mark_overdue();
                     }
                     silent.extend(&others);
                     calls.extend(others.drain(..).map(send));
@@ -299,7 +291,7 @@ impl Relay {
             Some(_) if passed || others.is_empty() => {}
             // Clients go first. The others fetch the block as a repair.
             Some(passer) if self.cluster.pool().flow().is_saturated() => {
-                self.overdue.lock().insert(passer, Instant::now());
+                self.declined.lock().insert(passer, Instant::now());
                 self.send_reference(epoch, others, &put.reference);
             }
             Some(_) => {

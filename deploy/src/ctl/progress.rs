@@ -89,7 +89,7 @@ fn task(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
     if !node.is_up {
         parts.push(match node.last_seen_secs_ago {
             Some(seconds) => format!("last seen {}", ago(seconds)),
-            None => "never seen".to_owned(),
+            None => "down".to_owned(),
         });
     }
     if let Some(epoch) = node.epoch.filter(|epoch| *epoch < history.epoch) {

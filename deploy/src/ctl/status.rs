@@ -49,7 +49,7 @@ fn state(node: &Node, health: &ClusterHealth) -> String {
         (true, _) if node.draining => format!("{up}, draining"),
         (true, _) => up.into(),
         (false, Some(seconds)) => format!("DOWN, seen {}", ago(seconds)),
-        (false, None) => "DOWN, never seen".into(),
+        (false, None) => "DOWN".into(),
     }
 }
 

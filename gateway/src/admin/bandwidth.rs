@@ -81,8 +81,9 @@ fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
         Some(left) if left.blocks > 0 => (left.blocks, left.secs),
         _ => (0, Some(0)),
     };
-    let is_syncing =
-        !report.not_serving.is_empty() || (layout.roles.contains_key(&id) && report.synced < layout.version);
+    let is_syncing = report.is_catching_up
+        || !report.not_serving.is_empty()
+        || (layout.roles.contains_key(&id) && report.synced < layout.version);
     Some(CatchUp { blocks, secs, is_syncing })
 }
 

@@ -141,6 +141,44 @@ fn an_upload_keeps_a_limit_in_every_ten_seconds() {
     });
 }
 
+/// The share of one uplink that a transfer of the backup reaches while the storage node of home 2 has `limits`.
+async fn share_beside_a_limit(
+    world: &World,
+    limits: RateLimits,
+    transfer: impl Future<Output = bool>,
+) -> f64 {
+    world.membership(2).unwrap().cluster().pool().flow().set_limits(limits);
+    let start = Instant::now();
+    assert!(Box::pin(transfer).await, "{:#?}", failures(world));
+    BACKUP as f64 / (UPLINK_MBIT * 125_000) as f64 / start.elapsed().as_secs_f64()
+}
+
+#[test]
+fn a_limit_at_one_home_does_not_slow_the_others() {
+    for limit in [32_000, 125_000, 400_000] {
+        in_three_homes(|site| async move {
+            let world = &site.world;
+            assert!(site.upload_in_parts(0, "old", BACKUP).await, "{:#?}", failures(world));
+            until_idle(world).await;
+            let limits = RateLimits { upload: None, download: Some(limit) };
+            let mut shares = Vec::new();
+            for key in ["first", "second", "third"] {
+                shares.push(share_beside_a_limit(world, limits, site.upload_in_parts(0, key, BACKUP)).await);
+            }
+            world.membership(2).unwrap().cluster().pool().flow().set_limits(RateLimits::default());
+            until_idle(world).await;
+            world.crash(0, true, 0);
+            let limits = RateLimits { upload: Some(limit), download: None };
+            for _ in 0..3 {
+                let restore = site.download_in_ranges(0, "old", BACKUP, MIN_PART_SIZE);
+                shares.push(share_beside_a_limit(world, limits, restore).await);
+            }
+            println!("limit {limit}: {shares:.2?}");
+            assert!(shares.iter().all(|share| *share > 0.75), "limit {limit}: {shares:.2?}");
+        });
+    }
+}
+
 /// A home's router reconnects. Its connections vanish without a reset, and it is offline for a while. It can then dial out, but its name
 /// still resolves to the old address for some seconds.
 async fn reconnect(world: &World, home: usize) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// The weight that earlier blocks keep with each new one.
 const MEMORY: f64 = 0.75;
-/// An idle peer's speed is forgotten after this long, so that a slow one is tried again.
+/// An idle peer's speed, and that a peer was overdue, are forgotten after this long, so that a slow one is tried again.
 const SPEED_LIFETIME: Duration = Duration::from_mins(1);
 /// Less than this measures latency, not speed.
 const MIN_MEASURED_BYTES: f64 = 256.0 * 1024.0;
@@ -21,6 +21,7 @@ struct State {
     /// When a block last arrived, or the queue began.
     since: Option<Instant>,
     arrived_at: Option<Instant>,
+    overdue_at: Option<Instant>,
     /// Decaying sums of the bytes that arrived, and of the time that they took.
     bytes: f64,
     seconds: f64,
@@ -45,7 +46,7 @@ impl Backlog {
         let mut state = self.0.lock();
         if state.queued == 0 {
             if state.since.is_some_and(|since| since.elapsed() >= SPEED_LIFETIME) {
-                *state = State::default();
+                *state = State { overdue_at: state.overdue_at, ..State::default() };
             }
             state.since = Some(Instant::now());
         }
@@ -62,6 +63,22 @@ impl Backlog {
     pub(crate) fn time_since(&self, then: Instant, bytes: usize) -> Option<Duration> {
         let state = self.0.lock();
         state.time_for(bytes).filter(|_| state.arrived_at > Some(then))
+    }
+
+    /// The bytes that a block of `bytes`, which was sent at `began`, may have had to wait for. A queue that has not moved since is no excuse.
+    pub(crate) fn ahead_of(&self, began: Instant, bytes: usize) -> usize {
+        let state = self.0.lock();
+        if state.arrived_at > Some(began) { state.queued.max(bytes) } else { bytes }
+    }
+
+    /// Records that another node had to be asked in place of this one.
+    pub(crate) fn mark_overdue(&self) {
+        self.0.lock().overdue_at = Some(Instant::now());
+    }
+
+    /// When the peer was last overdue, if that was lately.
+    pub(crate) fn overdue_at(&self) -> Option<Instant> {
+        self.0.lock().overdue_at.filter(|at| at.elapsed() < SPEED_LIFETIME)
     }
 
     /// When further `bytes` would probably have arrived. A peer that has delivered nothing for long is expected to take as long again.

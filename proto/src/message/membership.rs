@@ -193,6 +193,9 @@ pub struct NodeReport {
     /// `None` if the node has no fragment, nothing to trim and no spool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares: Option<ShareStats>,
+    /// It is still comparing its rows with a peer that has just connected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_catching_up: bool,
 }
 
 /// A node's connection to another storage node.

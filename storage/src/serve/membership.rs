@@ -112,6 +112,7 @@ impl Service {
             peers: peers.collect(),
             lost_blocks: self.background.block_work.lost().len() as u64,
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
+            is_catching_up: self.background.sync.is_catching_up(),
         })
     }
 

@@ -76,7 +76,11 @@ impl FromStr for Limit {
             // People who type everything in lower case write `mb/s` for megabytes too.
             ("b/s", _) if prefix.starts_with(char::is_uppercase) => 1.0,
             (_, "" | "/s" | "b" | "b/s" | "bps") if number > 0.0 => {
-                let prefix = if prefix.is_empty() { "M" } else { prefix };
+                let prefix = match prefix {
+                    "" | "m" => "M",
+                    "g" => "G",
+                    other => other,
+                };
                 return Err(RateError::Ambiguous { text: text.into(), amount: format!("{digits}{prefix}") });
             }
             (_, "") => 1.0,

@@ -37,8 +37,8 @@ fn rates_are_read_in_bits_or_bytes_and_print_back_exactly() {
 #[test]
 fn an_ambiguous_rate_is_refused_with_both_readings() {
     for text in ["4", "4M", "4 MB", "4Mb", "4M/s", "4MBPS", "4mb/s"] {
-        let error = text.parse::<Limit>().unwrap_err().to_string().to_lowercase();
-        assert!(error.contains("write 4mbit for bits") && error.contains("4mb/s for bytes"), "{error}");
+        let error = text.parse::<Limit>().unwrap_err().to_string();
+        assert!(error.contains("write 4Mbit for bits") && error.contains("4MB/s for bytes"), "{error}");
     }
 }
 

@@ -11,7 +11,7 @@ use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
 use hayloft_proto::sealing::Rejections;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,6 +145,16 @@ impl Facts {
         let mut errors =
             self.nodes.values().filter(|node| !node.removed).filter_map(|node| node.dial_error.as_ref());
         !self.nodes.values().any(|node| node.connected) && errors.any(|error| error.contains(&refusal))
+    }
+
+    /// Whether several zones are down and only one is left. A failure of that site's own connection is then the likelier cause.
+    pub(super) fn is_site_cut_off(&self) -> bool {
+        let zones = |is_down: bool| {
+            let nodes = self.nodes.keys().filter(|id| (self.state(**id) == NodeState::Down) == is_down);
+            nodes.filter_map(|id| self.zone(*id)).collect::<BTreeSet<_>>()
+        };
+        let up = zones(false);
+        up.len() == 1 && zones(true).difference(&up).count() > 1
     }
 
     /// Whether a node has a role in a live layout.

@@ -375,6 +375,7 @@ impl Monitor {
             used_bytes: None,
             peers: Vec::new(),
             lost_blocks: 0,
+            is_catching_up: false,
             shares: None,
         }
     }

@@ -76,7 +76,11 @@ fn lost_blocks(count: u64) -> Option<Problem> {
 }
 
 fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static str {
-    if is_needed(facts, id) {
+    if facts.is_site_cut_off() {
+        "No other site can be reached, so check this site's internet connection and any bridge first. Do not remove the node: \
+         the other sites may be working. Buckets with offline reads can still be read here. If the other sites are destroyed, \
+         see \"Recover from the loss of quorum\" in the manual."
+    } else if is_needed(facts, id) {
         "Bring it back, and keep its disks: the other nodes cannot rebuild all data without it. Do not remove or replace it \
          unless its disks are destroyed."
     } else if !facts.layout.newest().roles.contains_key(&id) {

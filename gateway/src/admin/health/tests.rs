@@ -44,6 +44,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         peers: vec![],
         lost_blocks: 0,
         shares: None,
+        is_catching_up: false,
     };
     NodeFacts {
         hostname: Some(hostname),
@@ -334,4 +335,17 @@ fn an_unfinished_upgrade_is_one_warning_that_names_each_member_once() {
     let warning = &health.warnings[0];
     assert_eq!(warning.matches("lyon").count(), 1, "{warning}");
     assert!(warning.contains("bucket policies") && warning.contains("origins"), "{warning}");
+}
+
+#[test]
+fn a_site_that_is_cut_off_is_not_told_to_remove_the_others() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    let advice = |facts: &Facts| problems::connection(facts, id(1), NodeState::Down).unwrap().advice;
+    stop(&mut facts, 1);
+    assert!(advice(&facts).contains("gone for good"));
+    stop(&mut facts, 2);
+    assert!(
+        advice(&facts).contains("this site's internet connection")
+            && !advice(&facts).contains("gone for good")
+    );
 }

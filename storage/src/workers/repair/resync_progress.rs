@@ -17,26 +17,37 @@ const SLOT_SECONDS: u64 = 30;
 
 /// Blocks that were fetched lately: by slot of time, the present one first.
 #[derive(Debug, Default)]
-pub struct Fetched(Mutex<[(u64, u64); 2]>);
+pub struct Fetched(Mutex<[Slot; 2]>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    /// When its first block came.
+    first: Duration,
+    count: u64,
+}
+
+fn slot_of(time: Duration) -> u64 {
+    time.as_secs() / SLOT_SECONDS
+}
 
 impl Fetched {
     /// One came at `now` (monotonic).
     pub fn note(&self, now: Duration) {
-        let (mut slots, slot) = (self.0.lock(), now.as_secs() / SLOT_SECONDS);
-        if slots[0].0 != slot {
-            *slots = [(slot, 0), slots[0]];
+        let mut slots = self.0.lock();
+        if slots[0].count == 0 || slot_of(slots[0].first) != slot_of(now) {
+            *slots = [Slot { first: now, count: 0 }, slots[0]];
         }
-        slots[0].1 += 1;
+        slots[0].count += 1;
     }
 
-    /// How long `blocks` take at the present rate; `None` if none came lately.
+    /// How long `blocks` take at the present rate; `None` if too few came lately. The rate counts from the first of them, because the
+    /// time before a refill began says nothing about it.
     fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
-        let slot = now.as_secs() / SLOT_SECONDS;
-        let lately = |(of, _): &&(u64, u64)| of + 1 >= slot;
-        let count: u64 = self.0.lock().iter().filter(lately).map(|(_, count)| count).sum();
-        let since = slot.saturating_sub(1) * SLOT_SECONDS;
-        let passed = now.saturating_sub(Duration::from_secs(since)).as_secs_f64();
-        (count > 0).then(|| Duration::from_secs_f64(passed / count as f64 * blocks as f64))
+        let slots = *self.0.lock();
+        let lately = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));
+        let passed = now.saturating_sub(lately().map(|slot| slot.first).min()?).as_secs_f64();
+        let since_first = lately().map(|slot| slot.count).sum::<u64>() - 1;
+        (since_first > 0).then(|| Duration::from_secs_f64(passed * blocks as f64 / since_first as f64))
     }
 
     /// Estimates how many of the queued blocks are missing; `None` if none is.
@@ -89,8 +100,8 @@ mod tests {
         engine.commit(batch, true).unwrap();
         assert_eq!(left(), Some(ToFetch { blocks: 15, secs: None, stuck: None }));
         assert_eq!(fetched.left(&engine, now, |_| Ok(false)).unwrap(), None, "queued, but not needed");
-        // One in five seconds; what came long ago does not count.
-        for second in [2, 3, 4, 62, 67, 72, 77, 82, 87, 92] {
+        // One in five seconds; what came long ago does not count, nor does the pause since.
+        for second in [2, 3, 4, 75, 80, 85, 90, 95] {
             fetched.note(Duration::from_secs(second));
         }
         assert_eq!(left(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));

@@ -14,6 +14,8 @@ pub struct SyncState {
     compare_now: AtomicBool,
     /// Somebody wants fingerprints and counters counted anew.
     recount: AtomicBool,
+    /// The first comparison with a peer since it connected has not ended.
+    is_catching_up: AtomicBool,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.
     stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
 }
@@ -27,6 +29,15 @@ impl SyncState {
     /// Whether that was asked for since the last time.
     pub(crate) fn was_asked_to_compare(&self) -> bool {
         self.compare_now.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether rows from the time of an outage may still arrive, and with them more blocks to fetch.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_catching_up.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_catching_up(&self, is_catching_up: bool) {
+        self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
     }
 
     /// Asks for a recount of everything.

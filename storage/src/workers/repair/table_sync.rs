@@ -55,6 +55,8 @@ struct Peers {
 #[derive(Default)]
 struct Peer {
     connected: bool,
+    /// A comparison has succeeded since it connected.
+    is_compared: bool,
     /// By the node's monotonic clock.
     due: Duration,
     failures: u32,
@@ -85,6 +87,7 @@ impl Peers {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer { due: now, ..Peer::default() });
             let back = *connected && !peer.connected;
             peer.connected = *connected;
+            peer.is_compared &= *connected;
             if moved || !connected {
                 peer.round = None;
             }
@@ -117,7 +120,7 @@ impl Peers {
                 peer.round = Some(round);
             }
             Ok(round) if !round.failed => {
-                peer.failures = 0;
+                (peer.failures, peer.is_compared) = (0, true);
                 peer.due = now + interval;
             }
             _ => {
@@ -125,6 +128,10 @@ impl Peers {
                 peer.failures += 1;
             }
         }
+    }
+
+    fn is_catching_up(&self) -> bool {
+        self.peers.values().any(|peer| peer.connected && !peer.is_compared)
     }
 
     /// Partitions done and all, in the rounds that run.
@@ -161,6 +168,7 @@ impl Worker for TableSync {
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
             peers.look(now, layout.epoch, &nodes, background.sync.was_asked_to_compare() || was_interrupted);
+            background.sync.set_catching_up(peers.is_catching_up());
             peers.choose(now)
         };
         if chosen.is_empty() {
@@ -298,7 +306,9 @@ mod tests {
         assert!(chosen(&mut peers, secs(700)).is_empty(), "nobody there");
         peers.look(secs(5), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "it is back");
+        assert!(peers.is_catching_up());
         peers.put_back(node(1), secs(6), Ok(round(0)), INTERVAL);
+        assert!(!peers.is_catching_up());
         peers.look(secs(7), 2, &up, false);
         assert_eq!(chosen(&mut peers, secs(7)), [node(1)], "a new epoch");
         peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
