@@ -40,3 +40,4 @@ pub mod stamp;
 pub mod telemetry;
 pub mod throttle;
 pub mod times;
+pub mod watch;

@@ -86,6 +86,12 @@ pub enum PlantedBug {
     FlipFragmentBits,
     /// In sparse gossip, a member calls no other node in place of a silent neighbour.
     NeighboursNotReplaced,
+    /// A member follows any forced layout.
+    FollowsForcedLayout,
+    /// Tombstones are collected without a new collection round.
+    NoCollectionRounds,
+    /// The clocks that a member has heard confirm a time, however few they are.
+    HeardClocksDecide,
     /// A gateway sends the row of a single-block object without waiting for the block.
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.

@@ -137,6 +137,10 @@ impl Clock for ClusterClock {
         self.own.wall_micros().saturating_add_signed(offset)
     }
 
+    fn confirmed_wall_micros(&self) -> Option<u64> {
+        Some(self.membership.confirmed_time_ms()?.saturating_mul(1000).min(self.wall_micros()))
+    }
+
     fn monotonic(&self) -> Duration {
         self.own.monotonic()
     }

@@ -323,7 +323,13 @@ impl LayoutManager {
 
     /// Stops waiting for the nodes that can't be reached, in the change to `version` that is under way. If that may lose acknowledged
     /// writes, it is done only when `allow_missing_data`.
-    pub async fn skip_dead(&self, version: u64, allow_missing_data: bool) -> Result<Skipped, ApplyError> {
+    /// `blocks_at_risk` counts the partitions whose blocks cannot be rebuilt without the given nodes.
+    pub async fn skip_dead(
+        &self,
+        version: u64,
+        allow_missing_data: bool,
+        blocks_at_risk: impl FnOnce(&BTreeSet<NodeId>) -> usize,
+    ) -> Result<Skipped, ApplyError> {
         let (before, _) = self.current().await?;
         Self::check_change(&before, version)?;
         let asked: Vec<NodeId> =
@@ -335,7 +341,7 @@ impl LayoutManager {
             return Err(ApplyError::NobodyDead { version });
         }
         let acks = self.membership.progress();
-        let partitions_at_risk = risk(&before, &acks, &dead);
+        let partitions_at_risk = risk(&before, &acks, &dead).max(blocks_at_risk(&dead));
         if partitions_at_risk > 0 && !allow_missing_data {
             return Err(ApplyError::DataAtRisk { partitions: partitions_at_risk, nodes: names(&dead) });
         }

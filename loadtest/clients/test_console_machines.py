@@ -128,9 +128,12 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
 
 
 def test_an_unsafe_removal_shows_the_risk_and_the_advice(page: Page, paris: Machine, new: NewMachine) -> None:
-    new("lyon").join(paris.invite("lyon"), "--capacity", "1G")
-    apply_layout(page, "2 copies")
+    for name in ["lyon", "nice"]:
+        new(name).join(paris.invite(name), "--capacity", "1G")
+    wait_for(lambda: paris.nodes_up() == 3)
+    paris.ctl("layout", "apply", "--copies", "2")
     assert paris.run("layout", "wait").returncode == 0
+    page.reload()
     press(page, "Remove paris")
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("It runs the last gateway")
@@ -236,7 +239,9 @@ def test_machines_are_managed_without_a_quorum(page: Page, paris: Machine, new: 
     expect(row(page, "lyon")).to_contain_text("Down", timeout=SLOW)
     press(page, "Remove lyon")
     expect(page.get_by_role("dialog")).to_contain_text("not safe", timeout=SLOW)
-    press(page, "Cancel")
+    # One of two nodes is no majority, so the removal needs the recovery key.
+    assert command(page.get_by_role("dialog")) == ["remove", "lyon"]
+    press(page.get_by_role("dialog"), "Close")
     add(page, "nantes")
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("no connected node", timeout=SLOW)
 

@@ -194,7 +194,7 @@ def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
     api("SetWorkerVariable", {"variable": variable, "value": value})
     api("GetBlockInfo", {"blockHash": block})
     api("RetryBlockResync", {"all": True})
-    api("PurgeBlocks", [block])
+    api("PurgeBlocks", ["00" * 32])  # A block that can be read is refused.
 
 
 def remove_a_dead_node(api: Api, cluster: Cluster) -> None:

@@ -17,8 +17,11 @@ const WITH_TRIMMING: u64 = 16;
 const SECONDS: u64 = 5;
 /// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
 const SEARCHED_SEEDS: u64 = 100;
-/// Planted bugs that `src/sim/staged.rs`, `src/sim/sparse.rs` and `src/sim/feed/tests.rs` find instead of a seed.
-const STAGED: [Bug; 7] = [
+/// Planted bugs that `src/sim/accidents.rs`, `src/sim/staged.rs`, `src/sim/sparse.rs` and `src/sim/feed/tests.rs` find instead of a seed.
+const STAGED: [Bug; 10] = [
+    Bug::FollowsForcedLayout,
+    Bug::NoCollectionRounds,
+    Bug::HeardClocksDecide,
     Bug::ReplayAlone,
     Bug::PromiseNotDurable,
     Bug::NoWriteBack,
@@ -368,17 +371,30 @@ fn the_same_seed_gives_the_same_log_in_one_process() {
     assert_ne!(simulate(&options(0)).hash(), simulate(&options(1)).hash());
 }
 
-#[test]
-fn the_same_seed_gives_the_same_log_in_two_processes() {
-    let seconds = SECONDS.to_string();
+/// Runs a seed in the program, with `arguments`, and with the same `options` in this process.
+fn is_deterministic(options: &Options, arguments: &[&str]) {
+    let (seed, seconds) = (options.seed.to_string(), SECONDS.to_string());
     let mut command = Command::new(env!("CARGO_BIN_EXE_hayloft-loadtest"));
-    let output = command.args(["sim", "--seed", "3", "--seconds", &seconds, "--print-log"]).output();
-    let one = String::from_utf8(output.expect("the program runs").stdout).expect("a log is text");
-    let other = simulate(&options(3)).log;
+    command.args(["sim", "--seed", &seed, "--seconds", &seconds, "--print-log"]).args(arguments);
+    let one = String::from_utf8(command.output().expect("the program runs").stdout).expect("a log is text");
+    let other = simulate(options).log;
     assert!(one.lines().count() > 50, "{one}");
     let differs = one.lines().zip(other.lines()).find(|(a, b)| a != b);
-    assert_eq!(differs, None);
-    assert_eq!(one, other);
+    assert_eq!(differs, None, "seed {seed}");
+    assert_eq!(one, other, "seed {seed}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_log_in_two_processes() {
+    for seed in [3, 4, WITH_TARGETS] {
+        is_deterministic(&options(seed), &[]);
+    }
+}
+
+#[test]
+fn a_seed_with_several_readers_of_one_feed_is_deterministic() {
+    let options = Options { workload: Some(Workload::Versions), feed: Some(true), ..options(261_227_110) };
+    is_deterministic(&options, &["--workload", "versions", "--feed", "true"]);
 }
 
 fn planted_bugs() -> impl Iterator<Item = (Bug, Options)> {

@@ -9,7 +9,8 @@
 use crate::body::Body;
 use crate::client::{CallOptions, Pool};
 use crate::counted::Calls;
-use crate::error::RpcError;
+use crate::error::{RemoteCode, RpcError};
+use crate::forced;
 use crate::hello::Role;
 use crate::message::block::TRANSFERS;
 use crate::message::membership::{LearnLayout, SyncRoster};
@@ -27,16 +28,17 @@ use hayloft_common::crypt::{KeyState, Keys, Rejection};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, read_quorum, write_quorum};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, is_forced_since, read_quorum, write_quorum};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::TableId;
 use hayloft_common::sealing::{Opener, RejectedRow};
 use hayloft_common::telemetry::metric::RpcMetrics;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::watch;
 use tracing::Instrument as _;
 
 /// Is given the destination, the method and the head of a call.
@@ -65,6 +67,11 @@ const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 pub trait LayoutStore: Send + Sync + 'static {
     /// Makes the layout durable, if this node keeps any. An error means that it must not be acted upon.
     async fn keep(&self, layout: &ActiveLayout) -> Result<(), String>;
+
+    /// Whether this member has rows, which a forced layout would make it drop.
+    fn has_partitions(&self) -> bool {
+        false
+    }
 }
 
 /// Keeps nothing: a gateway learns the layout anew at each start.
@@ -100,6 +107,8 @@ pub struct Cluster {
     suspects: Mutex<BTreeMap<NodeId, Duration>>,
     /// Nodes that seemed to be behind, and the epoch they were told of when.
     taught: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
+    /// The last forced epoch that was refused and logged.
+    refused: AtomicU64,
     releases: Releases,
     /// The epoch in force.
     epochs: watch::Sender<u64>,
@@ -128,6 +137,7 @@ impl Cluster {
             store,
             suspects: Mutex::default(),
             taught: Mutex::default(),
+            refused: AtomicU64::new(0),
             releases: Releases::default(),
             planted: OnceLock::new(),
             call_hook: OnceLock::new(),
@@ -237,6 +247,20 @@ impl Cluster {
     pub async fn learn(&self, layout: ActiveLayout) -> bool {
         if layout.epoch <= self.layout.load().epoch {
             return true;
+        }
+        if is_forced_since(self.layout.load().epoch, layout.epoch)
+            && !self.pool.trust().has_bug(PlantedBug::FollowsForcedLayout)
+            && (self.store.has_partitions()
+                || forced::is_contested(&self.pool, self.node_beside(), &self.layout(), &layout))
+        {
+            if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
+                tracing::error!(
+                    epoch = layout.epoch,
+                    "refusing a layout that was forced with `force-new-cluster` on another machine; no data is dropped here. See \
+                     `hayloft status`"
+                );
+            }
+            return false;
         }
         if let Err(error) = self.store.keep(&layout).await {
             tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
@@ -353,6 +377,10 @@ impl Cluster {
             Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
+                Err(error)
+            }
+            Err(error @ RpcError::Remote { code: RemoteCode::NoSpace, .. }) => {
+                self.pool.meter(node).full.note();
                 Err(error)
             }
             Err(error) => Err(error),

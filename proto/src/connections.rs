@@ -10,11 +10,12 @@ use crate::limits::Limits;
 use crate::secure::Secure;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// Lets a call run; held until its answer is sent.
 #[derive(Debug)]

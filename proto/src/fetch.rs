@@ -64,7 +64,7 @@ pub async fn any<M: Message, T>(
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
 ) -> Result<GoodReply<T>, FanoutError> {
-    gather(cluster, place, message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
+    gather(cluster, (place, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
 }
 
 /// Fetches a block from the other replicas. `open` checks its envelope. `own` is a fragment that the
@@ -72,6 +72,17 @@ pub async fn any<M: Message, T>(
 pub async fn block<T, E: Display>(
     cluster: &Arc<Cluster>,
     block: Hash,
+    length: impl Into<Length>,
+    own: Option<Bytes>,
+    open: impl Fn(Bytes) -> Result<T, E>,
+) -> Result<GoodReply<T>, FanoutError> {
+    block_also_from(cluster, (block, &[]), length, own, open).await
+}
+
+/// As [`block()`], and finally asks the nodes in `also`, which are not replicas.
+pub async fn block_also_from<T, E: Display>(
+    cluster: &Arc<Cluster>,
+    (block, also): (Hash, &[NodeId]),
     length: impl Into<Length>,
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
@@ -91,7 +102,7 @@ pub async fn block<T, E: Display>(
         }
         Ok(None)
     };
-    gather(cluster, place_of_block(&block), GetBlock { block }, length.into(), check).await
+    gather(cluster, (place_of_block(&block), also), GetBlock { block }, length.into(), check).await
 }
 
 fn corrupt(error: impl Display) -> RpcError {
@@ -101,7 +112,7 @@ fn corrupt(error: impl Display) -> RpcError {
 /// Calls replicas until `check` returns a value. It returns `None` for a reply that is good, but not enough.
 async fn gather<M: Message, T>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    (place, also): (Hash, &[NodeId]),
     message: M,
     length: Length,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
@@ -113,7 +124,7 @@ async fn gather<M: Message, T>(
         check(reply, body)
     };
     let found = loop {
-        match ask_replicas(cluster, place, &message, length, &mut check).await {
+        match ask_replicas(cluster, (place, also), &message, length, &mut check).await {
             Err(error) if has_reconnected(cluster, &error, began).await => {}
             found => break found?,
         }
@@ -126,7 +137,7 @@ async fn gather<M: Message, T>(
 
 async fn ask_replicas<M: Message, T>(
     cluster: &Arc<Cluster>,
-    place: Hash,
+    (place, also): (Hash, &[NodeId]),
     message: &Arc<M>,
     length: Length,
     check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
@@ -134,6 +145,7 @@ async fn ask_replicas<M: Message, T>(
     for tries in 1..=MAX_EPOCH_RETRIES {
         let layout = cluster.layout();
         let mut waiting = candidates(cluster, &layout, place).ok_or(FanoutError::NoLayout)?;
+        waiting.splice(..0, also.iter().copied());
         waiting.retain(|node| *node != cluster.pool().local_id());
         let mut calls = FuturesUnordered::new();
         let (mut asked, mut bad, mut errors) = (Vec::<Asked>::new(), Vec::new(), Vec::new());

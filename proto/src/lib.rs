@@ -32,6 +32,7 @@ pub mod fanout;
 pub mod feed;
 pub mod fetch;
 pub mod flow;
+mod forced;
 pub mod frame;
 #[cfg(feature = "testing")]
 pub mod fuzzing;

@@ -19,12 +19,13 @@ use crate::limits::Limits;
 use crate::preamble::{self, Purpose};
 use crate::secure::{Secure, SecureError, Way};
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, TaskHandle};
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// A running server. Dropping it changes nothing; see [`Server::stop`] and [`Server::abort`].
 pub struct Server {

@@ -45,6 +45,8 @@ struct Numbers {
 /// Collects a peer's numbers.
 #[derive(Debug, Default)]
 pub(crate) struct PeerMeter {
+    /// When the peer last refused a write for lack of space.
+    pub(crate) full: Progress,
     numbers: Mutex<Numbers>,
     /// Of the bulk connection.
     pub(crate) progress: Arc<Progress>,

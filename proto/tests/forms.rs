@@ -85,6 +85,8 @@ fn messages_and_replies_keep_their_form() {
         sync::HaveBlocks,
         sync::HoldTombstones,
         sync::CollectTombstones,
+        sync::ExchangeRounds,
+        sync::ReadIncomplete,
         sync::WorkDone,
         sync::AreQueued,
         sync::ReadHeads,

@@ -52,7 +52,7 @@ enum Command {
         path: PathBuf,
     },
     /// Make this node a cluster of its own, after a majority of nodes is permanently lost. Data that only the other nodes
-    /// held is lost. Any of them that returns must be wiped before it starts.
+    /// held is lost. Any of them that returns keeps its data, and does not join. Without --yes, it shows what would be lost.
     #[command(alias = "go-on-alone")]
     ForceNewCluster {
         /// Confirm that all other nodes are removed permanently.
@@ -126,22 +126,34 @@ async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> 
 }
 
 async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyhow::Result<()> {
-    anyhow::ensure!(
-        yes,
-        "this would permanently remove all other nodes from the cluster: repeat the command with --yes to do it"
+    let (loss, version) = daemon::force_new_cluster(config, env, yes).await?;
+    for (node, zone) in &loss.others {
+        println!("Node {} in zone {} is abandoned.", node.short(), zone.escape_debug());
+    }
+    println!(
+        "Writes that reached only the other nodes are lost, including all that they took while this node was unreachable."
     );
-    let (version, lacking, had_shares) = daemon::go_on_alone(config, env).await?;
+    if loss.lacking > 0 {
+        println!(
+            "The data in {} of {} partitions is lost, because this node has no complete copy of them.",
+            loss.lacking, loss.partitions
+        );
+    }
+    if loss.has_shares {
+        println!(
+            "Blocks of which this node held only a fragment, or nothing, are lost: those of all coded objects, or on a witness, of all \
+             objects. Afterwards, `hayloft verify` names the objects."
+        );
+    }
+    let Some(version) = version else {
+        anyhow::bail!(
+            "nothing was changed. This would permanently remove all other nodes from the cluster, with the losses above. If they may \
+             only be unreachable, wait for them instead. Otherwise repeat the command with --yes"
+        );
+    };
     println!(
         "This node is now the cluster's only member (layout version {version}). Start it to resume service."
     );
-    if lacking > 0 {
-        println!("The data in {lacking} partitions is lost, because this node had no copy of them.");
-    }
-    if had_shares {
-        println!(
-            "Blocks of which this node held only a fragment, or nothing, are lost. `hayloft verify` names their objects."
-        );
-    }
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::commit;
 use crate::data_disks;
 use crate::disk::{Disk, RealDisk};
-use crate::layout_store::{LayoutStore, next_incarnation};
+use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation};
 use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
@@ -45,7 +45,7 @@ use hayloft_common::config::{DataDir, Peer, StorageConfig};
 use hayloft_common::env::{Env, advise_on_tcp};
 use hayloft_common::file::remove_world_access;
 use hayloft_common::id::{ClusterId, NodeId};
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, Share, ZoneRedundancy};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::service;
@@ -441,19 +441,25 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     })
 }
 
-/// Lets a stopped node go on without the others, which are gone for good. See [`LayoutStore::go_on_alone`]. Also returns whether the
-/// node kept less than the whole of some blocks.
-pub async fn go_on_alone(config: &StorageConfig, env: &Env) -> anyhow::Result<(u64, usize, bool)> {
+/// Tells what a stopped node would lose without the others. If `is_confirmed`, it also lets the node continue alone (see
+/// [`LayoutStore::go_on_alone`]), and returns the version of the new layout.
+pub async fn force_new_cluster(
+    config: &StorageConfig,
+    env: &Env,
+    is_confirmed: bool,
+) -> anyhow::Result<(ForcedLoss, Option<u64>)> {
     let (engine, claim) = open_stopped(config)?;
     let parameters =
         Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
     let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let store = LayoutStore::open(env.clone(), engine, claim.node, empty)?;
-    let (before, _) = store.kept().await;
-    let is_partial = |partition| before.minimum_share(claim.node, partition) != Share::Whole;
-    let had_shares = before.current.partitions_of(claim.node).into_iter().any(is_partial);
-    let (version, lacking) = store.go_on_alone().await?;
-    Ok((version, lacking, had_shares))
+    let store = LayoutStore::open(env.clone(), engine.clone(), claim.node, empty)?;
+    let loss = store.forced_loss().await;
+    if !is_confirmed {
+        return Ok((loss, None));
+    }
+    // The scan finds the blocks that only the others had, so that health reports them.
+    crate::rounds::ask_at_start(&*engine, crate::rounds::BLOCK_SCAN, 0)?;
+    Ok((loss, Some(store.go_on_alone().await?)))
 }
 
 /// Opens the metadata of a node that must not run meanwhile.

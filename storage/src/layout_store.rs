@@ -16,22 +16,37 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, ActiveLayout, Ballot, Holdings, LayoutRegister, LearnError, NotSynced, Parameters,
-    Partition, PartitionState, Phase, PrepareReply, Role, StagedChanges, ZoneRedundancy, compute,
+    Partition, PartitionState, Phase, PrepareReply, Role, Share, StagedChanges, ZoneRedundancy, compute,
+    forced_epoch,
 };
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
 const HOLDINGS_KEY: &[u8] = b"partitions";
 const INCARNATION_KEY: &[u8] = b"incarnation";
+const ROUNDS_KEY: &[u8] = b"collection rounds";
 
-/// Epochs that a node which goes on alone leaves out.
-const ALONE: u64 = 1000;
+/// A node that distrusts its metadata skips this many collection rounds, so that a peer which returns later does not start a second refill.
+const SKIPPED_ROUNDS: u64 = 1 << 32;
+
+/// The latest collection round of each node, as far as it is known (`common/docs/data-safety.md`, "Rolled-back nodes").
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Rounds(BTreeMap<NodeId, u64>);
+
+impl Format for Rounds {
+    const NAME: &'static str = "collection rounds";
+}
 
 struct Kept {
     register: LayoutRegister,
     holdings: Holdings,
     staged: StagedChanges,
+    rounds: Rounds,
+    /// A later round of this node than it remembers, which a peer has recorded.
+    forgotten_round: Option<u64>,
 }
 
 /// Why a node's progress could not be kept.
@@ -41,6 +56,18 @@ pub enum SyncedError {
     Meta(#[from] MetaError),
     #[error(transparent)]
     NotSynced(#[from] NotSynced),
+}
+
+/// What a node lacks to continue alone.
+#[derive(Clone, Debug)]
+pub struct ForcedLoss {
+    /// The other nodes of the layout, with their zones.
+    pub others: Vec<(NodeId, String)>,
+    pub partitions: usize,
+    /// The partitions of which it has no complete copy.
+    pub lacking: usize,
+    /// It keeps only a fragment of some blocks, or nothing.
+    pub has_shares: bool,
 }
 
 /// Why a node can't go on alone.
@@ -78,13 +105,14 @@ impl LayoutStore {
         let holdings =
             load(&*engine, HOLDINGS_KEY)?.unwrap_or_else(|| Holdings::before_moves(me, register.committed()));
         let staged = load(&*engine, STAGED_KEY)?.unwrap_or_default();
+        let rounds = load(&*engine, ROUNDS_KEY)?.unwrap_or_default();
         Ok(Self {
             env,
             engine,
             me,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            kept: Mutex::new(Kept { register, holdings, staged }),
+            kept: Mutex::new(Kept { register, holdings, staged, rounds, forgotten_round: None }),
         })
     }
 
@@ -143,14 +171,50 @@ impl LayoutStore {
         let mut kept = self.kept.lock().await;
         let mut holdings = kept.holdings.clone();
         holdings.outlive(self.me, kept.register.committed());
+        let mut rounds = kept.rounds.clone();
+        let own = rounds.0.entry(self.me).or_default();
+        *own = kept.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
         let mut batch = Batch::new();
+        batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
         batch.put(Space::Node, INCARNATION_KEY, incarnation.to_le_bytes().to_vec());
         // Before it is durable: from here on nothing is served by what was trusted before.
         self.holdings.store(Arc::new(holdings.clone()));
         self.write(batch).await?;
-        kept.holdings = holdings;
+        (kept.holdings, kept.rounds, kept.forgotten_round) = (holdings, rounds, None);
         Ok(())
+    }
+
+    /// The latest known collection round of each of `nodes`.
+    pub async fn rounds(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
+        let kept = self.kept.lock().await;
+        nodes.into_iter().map(|node| (node, kept.rounds.0.get(&node).copied().unwrap_or(0))).collect()
+    }
+
+    /// Durably records the rounds that a peer knows, and with `advance` begins the next one of this node. False if this node has forgotten
+    /// a round, and must be [outlived](Self::outlive).
+    pub async fn merge_rounds(&self, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<bool, MetaError> {
+        let mut kept = self.kept.lock().await;
+        let own = kept.rounds.0.get(&self.me).copied().unwrap_or(0);
+        kept.forgotten_round =
+            kept.forgotten_round.max(told.get(&self.me).copied().filter(|round| *round > own));
+        if kept.forgotten_round.is_some() {
+            return Ok(false);
+        }
+        let mut rounds = kept.rounds.clone();
+        let next = (self.me, own.saturating_add(advance.into()));
+        for (node, round) in told.iter().map(|(node, round)| (*node, *round)).chain([next]) {
+            if round > rounds.0.get(&node).copied().unwrap_or(0) {
+                rounds.0.insert(node, round);
+            }
+        }
+        if rounds != kept.rounds {
+            let mut batch = Batch::new();
+            batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
+            self.write(batch).await?;
+            kept.rounds = rounds;
+        }
+        Ok(true)
     }
 
     /// Changes the holdings, durably.
@@ -227,9 +291,23 @@ impl LayoutStore {
         Ok(Ok(()))
     }
 
+    /// What [`Self::go_on_alone`] would lose.
+    pub async fn forced_loss(&self) -> ForcedLoss {
+        let (layout, _) = self.kept().await;
+        let is_partial = |partition| layout.minimum_share(self.me, partition) != Share::Whole;
+        let partitions = layout.current.partitions();
+        let others = layout.current.roles.iter().filter(|(id, _)| **id != self.me);
+        ForcedLoss {
+            others: others.map(|(id, role)| (*id, role.zone.clone())).collect(),
+            partitions,
+            lacking: partitions.saturating_sub(self.holdings().all_in(PartitionState::Member).len()),
+            has_shares: layout.current.partitions_of(self.me).into_iter().any(is_partial),
+        }
+    }
+
     /// Makes this node the only one of its cluster, whatever the others have agreed on: they are gone for good. Only while it is
-    /// stopped. Returns the version of the layout, and how many partitions it had nothing of: they begin anew.
-    pub async fn go_on_alone(&self) -> Result<(u64, usize), AloneError> {
+    /// stopped. Returns the version of the layout. Partitions that it had nothing of begin anew.
+    pub async fn go_on_alone(&self) -> Result<u64, AloneError> {
         let invalid = |e: &dyn std::fmt::Display| AloneError::Layout(e.to_string());
         let (before, _) = self.kept().await;
         let role = before.current.roles.get(&self.me).cloned().ok_or(AloneError::NoRole)?;
@@ -238,12 +316,9 @@ impl LayoutStore {
         let roles = [(self.me, Role { witness: false, ..role })].into();
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
-        let lacking = (0..before.current.partitions())
-            .filter(|partition| self.state(Partition(*partition as u16)) != PartitionState::Member)
-            .count();
         // Above whatever the others may have come to without this node.
         let rest = ActiveLayout {
-            epoch: before.epoch.saturating_add(ALONE),
+            epoch: forced_epoch(before.epoch, self.env.random_u64()),
             phase: Phase::Stable,
             old: None,
             queued: Vec::new(),
@@ -260,7 +335,7 @@ impl LayoutStore {
             self.refilled(partition).await?;
         }
         self.set_synced(alone.current.version).await.map_err(|e| invalid(&e))?;
-        Ok((alone.current.version, lacking))
+        Ok(alone.current.version)
     }
 
     /// Merges staged changes, durably, and returns all of them.
@@ -306,119 +381,13 @@ impl hayloft_proto::cluster::LayoutStore for LayoutStore {
     async fn keep(&self, layout: &ActiveLayout) -> Result<(), String> {
         self.learn(layout).await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
     }
+
+    fn has_partitions(&self) -> bool {
+        let holdings = self.holdings.load();
+        let states = [PartitionState::Member, PartitionState::Leftover, PartitionState::Lost];
+        states.into_iter().any(|state| !holdings.all_in(state).is_empty())
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::meta::memory::MemoryDisk;
-    use hayloft_common::layout::Layout;
-    use hayloft_proto::cluster::LayoutStore as _;
-
-    const PARAMETERS: Parameters =
-        Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
-    const ME: NodeId = NodeId([1; 32]);
-    const OTHER: NodeId = NodeId([2; 32]);
-    const P: Partition = Partition(0);
-
-    fn empty() -> ActiveLayout {
-        ActiveLayout::empty(PARAMETERS, 0)
-    }
-
-    fn on(before: &ActiveLayout, holder: NodeId) -> ActiveLayout {
-        let role = Role { zone: "z".into(), capacity: 1 << 30, tags: vec![], witness: false };
-        let next: Layout =
-            compute(Some(before.newest()), &[(holder, role)].into(), &PARAMETERS, 0).unwrap().0;
-        before.apply(next).unwrap()
-    }
-
-    fn open(engine: &Arc<dyn Engine>) -> LayoutStore {
-        LayoutStore::open(Env::real(), engine.clone(), ME, empty()).unwrap()
-    }
-
-    fn engine() -> Arc<dyn Engine> {
-        Arc::new(MemoryDisk::new().open().unwrap())
-    }
-
-    /// A store whose node took part in agreeing on the first layout.
-    async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
-        let (store, first) = (open(engine), on(&empty(), ME));
-        store.accept(Ballot::ZERO.next(1), &first).await.unwrap();
-        store.keep(&first).await.unwrap();
-        (store, first)
-    }
-
-    #[tokio::test]
-    async fn a_node_goes_on_alone_whatever_the_others_do() {
-        let engine = engine();
-        let (store, first) = started(&engine).await;
-        let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
-        let roles = [(ME, role("a")), (OTHER, role("b"))].into();
-        let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
-        let moving = first.apply(both).unwrap();
-        store.keep(&moving).await.unwrap();
-        let (version, _) = store.go_on_alone().await.unwrap();
-        let (layout, _) = open(&engine).kept().await;
-        assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
-        assert_eq!(layout.storage_nodes(), [ME]);
-        assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
-        assert_eq!(open(&engine).synced(), version);
-        let stranger = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
-        assert!(matches!(stranger.go_on_alone().await, Err(AloneError::NoRole)));
-    }
-
-    #[tokio::test]
-    async fn states_follow_the_layout_and_outlive_a_restart() {
-        let engine = engine();
-        let (store, first) = started(&engine).await;
-        assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
-        let moving = on(&first, OTHER);
-        let moved = moving.next_phase().unwrap().next_phase().unwrap();
-        store.keep(&moving).await.unwrap();
-        assert_eq!(store.state(P), PartitionState::Member);
-        store.keep(&moved).await.unwrap();
-        let store = open(&engine);
-        assert_eq!((store.kept().await.0, store.leftovers()), (moved.clone(), vec![P]));
-        store.keep(&on(&moved, ME)).await.unwrap();
-        assert_eq!(store.state(P), PartitionState::Leftover);
-        assert!(matches!(store.set_synced(3).await, Err(SyncedError::NotSynced(_))));
-        store.dropped(P).await.unwrap();
-        store.set_synced(3).await.unwrap();
-        let store = open(&engine);
-        assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 3));
-    }
-
-    #[tokio::test]
-    async fn a_node_that_lost_its_metadata_does_not_take_itself_for_complete() {
-        let (store, first) = (open(&engine()), on(&empty(), ME));
-        store.keep(&first).await.unwrap();
-        assert_eq!((store.state(P), store.synced(), store.lost()), (PartitionState::Lost, 0, vec![P]));
-        store.dropped(P).await.unwrap();
-        assert_eq!(store.state(P), PartitionState::Lost);
-        store.refilled(P).await.unwrap();
-        store.set_synced(1).await.unwrap();
-        assert_eq!(store.state(P), PartitionState::Member);
-    }
-
-    #[tokio::test]
-    async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() {
-        let engine = engine();
-        assert_eq!(next_incarnation(&*engine).unwrap(), 1);
-        let (store, _) = started(&engine).await;
-        store.outlive(8).await.unwrap();
-        let store = open(&engine);
-        assert_eq!((store.state(P), store.synced()), (PartitionState::Lost, 0));
-        assert_eq!(next_incarnation(&*engine).unwrap(), 9);
-    }
-
-    #[tokio::test]
-    async fn what_was_kept_before_states_were_is_complete() {
-        let engine = engine();
-        let first = on(&empty(), ME);
-        let mut batch = Batch::new();
-        batch.put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));
-        engine.commit(batch, true).unwrap();
-        let store = open(&engine);
-        assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
-    }
-}
+mod tests;

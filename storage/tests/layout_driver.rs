@@ -69,3 +69,27 @@ fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_
         nodes.stable(2).await;
     });
 }
+
+#[test]
+fn a_skipped_node_keeps_the_last_copy_of_a_block_until_the_members_have_fetched_it() {
+    run(async {
+        let mut nodes = Nodes::start(4).await;
+        nodes.apply(&[0, 1, 2], 3).await;
+        nodes.stable(1).await;
+        nodes.write(0, 1).await;
+        nodes.equal().await;
+        until("node 2 has the block", async || nodes.missing(2) == 0).await;
+        nodes.down(2).await;
+        for i in 0..2 {
+            nodes.lose_block(i, 1).await;
+        }
+        nodes.apply(&[0, 1, 3], 3).await;
+        nodes.skip(2).await;
+        nodes.stable(2).await;
+        assert_eq!(nodes.missing(3), 1);
+        nodes.up(2).await;
+        nodes.stable(2).await;
+        until("leftovers are gone", async || nodes.node(2).control.layout_store.leftovers().is_empty()).await;
+        assert_eq!(nodes.missing(3), 0, "the block was fetched before its partition was dropped");
+    });
+}

@@ -6,6 +6,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch, as this node believes.
     fn wall_micros(&self) -> u64;
+    /// A time that has certainly been reached, for deleting by age. `None` while that is unknown.
+    fn confirmed_wall_micros(&self) -> Option<u64> {
+        Some(self.wall_micros())
+    }
     /// Monotonic time since a fixed point in this process.
     fn monotonic(&self) -> Duration;
 }

@@ -71,6 +71,16 @@ impl Env {
         self.clock.wall_micros() / 1000
     }
 
+    /// As [`Clock::confirmed_wall_micros`], in milliseconds.
+    pub fn confirmed_wall_millis(&self) -> Option<u64> {
+        Some(self.clock.confirmed_wall_micros()? / 1000)
+    }
+
+    /// The time against which ages and locks are checked before a deletion. Nothing has expired while it is unknown.
+    pub fn expiry_millis(&self) -> u64 {
+        self.confirmed_wall_millis().unwrap_or(0)
+    }
+
     /// Monotonic time since some fixed point in this process; for durations only.
     pub fn now(&self) -> Duration {
         self.clock.monotonic()

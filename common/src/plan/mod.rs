@@ -92,7 +92,9 @@ pub struct ExcludedScheme {
     pub reason: String,
 }
 
-const CAVEATS: [&str; 2] = [
+const CAVEATS: [&str; 3] = [
+    "The figures assume that every site has an open port and a gateway. If only one site has them, requests fail whenever that site is \
+     down, and repairs between the other sites share its uplink.",
     "Failures are taken to be independent, which flatters the safest schemes most.",
     "Operator mistakes, bugs and attacks are not counted. Keep a backup.",
 ];

@@ -13,7 +13,8 @@ use clap::Args;
 use hayloft_common::config::size::human_size;
 use hayloft_common::crypt::{Generation, KeyState, PLAINTEXT};
 use hayloft_proto::admin::{
-    EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus, Endpoint,
+    ClusterHealth, EncryptionInfo, EncryptionProgress, EncryptionStage, EncryptionState, EncryptionStatus,
+    Endpoint,
 };
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -49,6 +50,9 @@ pub struct KeyChange {
     /// they are re-encrypted. Forged rows of that kind are accepted too
     #[arg(long)]
     readmit: bool,
+    /// Encrypt although the objects' total size exceeds the usable space, because they compress well
+    #[arg(long)]
+    ignore_space: bool,
 }
 
 /// Options of `hayloft encryption`.
@@ -117,6 +121,9 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
             "encrypt all data, which cannot be undone. Equal data is then stored separately, and if the recovery key and all \
              gateways are lost, so is the data"
         };
+        if !answer.keys().is_encrypted() && !options.ignore_space {
+            check_space(client).await?;
+        }
         confirm(options.yes, what)?;
         let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         // Somebody else may have started it during the prompt.
@@ -126,6 +133,30 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
     }
     let is_conversion = is_new || answer.info.status.state == EncryptionState::Converting;
     Ok(with_advice(follow(client, options).await?, is_conversion))
+}
+
+/// Refuses a conversion that could never finish. Copies and equal uploads share blocks only until they are encrypted.
+async fn check_space(client: &Client) -> anyhow::Result<()> {
+    // This makes the gateway count the buckets now.
+    client.get(Endpoint::GetClusterStatistics, &[]).await?;
+    let health: ClusterHealth =
+        read(Endpoint::GetClusterHealth, &client.get(Endpoint::GetClusterHealth, &[]).await?)?;
+    let (Some(stored), Some(capacity)) = (health.stored, health.capacity) else {
+        anyhow::bail!(
+            "cannot tell whether the encrypted objects would fit. Check `hayloft status`, or add --ignore-space"
+        );
+    };
+    let (needed, usable) =
+        (stored.bytes, capacity.coded.map_or(capacity.total_bytes, |coded| coded.total_bytes));
+    anyhow::ensure!(
+        needed <= usable - usable / 10,
+        "nothing was changed, because the objects may not fit when they are encrypted. Each is then stored separately, copies \
+         too, which takes up to {} of {} usable, and a tenth must stay free. Delete data or add disks. If the objects compress \
+         well, add --ignore-space",
+        human_size(needed),
+        human_size(usable)
+    );
+    Ok(())
 }
 
 pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {

@@ -2,7 +2,7 @@
 
 use super::find::{confirm, require_exact_node};
 use super::report::{Report, ago};
-use super::table::Table;
+use super::table::{Table, shown};
 use crate::client::{Client, read};
 use clap::{Args, Subcommand, ValueEnum};
 use hayloft_common::config::size::{human_duration, human_size};
@@ -18,7 +18,7 @@ use hayloft_proto::admin::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -421,8 +421,9 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             Ok(report(json, done_on(&format!("Retrying {count} blocks"), &answers), &answers))
         }
         BlockCommand::Purge { hashes, yes } => {
-            let what = format!("delete every object that needs one of {} blocks", hashes.len());
-            confirm(*yes, &what)?;
+            if !yes {
+                confirm(false, &purge_preview(client, hashes).await?)?;
+            }
             let json = client.post(Endpoint::PurgeBlocks, &[], hashes).await?;
             let done: PurgedBlocks = read(Endpoint::PurgeBlocks, &json)?;
             let text = format!(
@@ -432,6 +433,33 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             Ok(Report::new(json, text))
         }
     }
+}
+
+/// What a purge would delete, as the end of "this would".
+async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
+    let (mut keys, mut silent) = (BTreeSet::new(), BTreeSet::new());
+    for hash in hashes {
+        let json = client.post(Endpoint::GetBlockInfo, &[], &GetBlockInfo { block_hash: *hash }).await?;
+        let answers: PerNode<BlockDetails> = read(Endpoint::GetBlockInfo, &json)?;
+        silent.extend(answers.error.keys().map(NodeId::short));
+        for version in
+            answers.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
+        {
+            let (BlockOwner::Object { key, .. }
+            | BlockOwner::Converted { key, .. }
+            | BlockOwner::Part { key, .. }) = version.owner;
+            keys.insert(format!("`{}`", shown(&key)));
+        }
+    }
+    let list = |names: BTreeSet<String>| {
+        if names.is_empty() { "none".to_owned() } else { Vec::from_iter(names).join(", ") }
+    };
+    let doubt = if silent.is_empty() {
+        String::new()
+    } else {
+        format!(", although nodes that did not answer may have them ({})", list(silent))
+    };
+    Ok(format!("delete every object that needs one of {} blocks ({}){doubt}", hashes.len(), list(keys)))
 }
 
 fn block_details(node: &str, info: &BlockDetails) -> String {

@@ -28,7 +28,7 @@ mod survey;
 mod tests;
 mod warnings;
 
-pub use facts::{EncryptionFacts, Facts, NodeFacts};
+pub use facts::{EncryptionFacts, Facts, NodeFacts, Split};
 pub use gauges::set_gauges;
 pub use model::assess;
 pub use monitor::Monitor;
@@ -41,8 +41,9 @@ pub(super) use {
     next_steps::next_steps,
     problems::Problem,
     registrar::{AddressScope, choose_registrar},
-    removal::removal_risks,
+    removal::{removal_ends_majority, removal_risks},
     routes::bridged_routes,
+    shares::partitions_lost_without,
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed, bucket_name, feed_record},
     warnings::layout_warnings,

@@ -187,7 +187,9 @@ impl Admin {
         &self,
         request: SkipDeadNodes,
     ) -> Result<SkippedDeadNodes, AdminError> {
-        let skipped = self.layout.skip_dead(request.version, request.allow_missing_data).await?;
+        self.refresh_usage(&self.membership.cluster().layout()).await;
+        let at_risk = |dead: &_| super::health::partitions_lost_without(&self.monitor.facts(), dead);
+        let skipped = self.layout.skip_dead(request.version, request.allow_missing_data, at_risk).await?;
         let names: Vec<String> = skipped.nodes.iter().map(|node| self.name_of(*node)).collect();
         let mut message = vec![format!(
             "The change to version {} no longer waits for {}.",
@@ -197,7 +199,7 @@ impl Admin {
         message.push(match skipped.partitions_at_risk {
             0 => "Every partition keeps enough copies, so no data is at risk.".to_owned(),
             n => format!(
-                "At risk: {n} partition(s), of which acknowledged writes are lost or missed if they were only on the skipped nodes."
+                "At risk: {n} partition(s), of which objects are lost or missed if they need the skipped nodes. Keep their disks."
             ),
         });
         message.push("A skipped node rejoins automatically when it returns.".to_owned());

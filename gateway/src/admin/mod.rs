@@ -339,7 +339,7 @@ impl Admin {
             Endpoint::GetRoster => json(&self.roster_info().await),
             Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
             Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
-            Endpoint::RemoveMachine => json(&self.remove_machine(call.json()?).await?),
+            Endpoint::RemoveMachine => json(&self.remove_machine(&call.holder, call.json()?).await?),
             Endpoint::GetEncryption => json(&self.encryption_info(call).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),

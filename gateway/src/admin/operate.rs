@@ -3,14 +3,17 @@
 use super::search::ambiguous;
 use super::{Admin, AdminError, Call};
 use crate::domain::PurgedVersion;
+use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
 use hayloft_proto::admin::{
     BlockDetails, BlockError, BlockVersion, GetBlockInfo, GetWorkerInfo, GetWorkerVariable,
     LaunchRepairOperation, ListWorkersRequest, PerNode, PurgedBlocks, RepairType, Retried, RetryBlockResync,
     ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker, WorkerLastError, WorkerState,
 };
 use hayloft_proto::body::Body;
+use hayloft_proto::fetch::{self, Length};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,6 +226,9 @@ impl Admin {
     /// Gives up blocks that are lost for good: deletes every object version that needs one of them.
     pub(super) async fn purge_blocks(&self, call: &Call) -> Result<PurgedBlocks, AdminError> {
         let blocks: BTreeSet<Hash> = call.json()?;
+        for block in &blocks {
+            self.refuse_readable(*block).await?;
+        }
         let mut out = PurgedBlocks::default();
         for block in blocks {
             let info = self.ask(call, wire::ReadBlockInfo { block }, DEADLINE, |info| info).await?;
@@ -255,6 +261,17 @@ impl Admin {
             }
         }
         Ok(out)
+    }
+
+    async fn refuse_readable(&self, hash: Hash) -> Result<(), AdminError> {
+        let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
+        let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
+        if fetch::block(self.membership.cluster(), hash, length, None, open).await.is_err() {
+            return Ok(());
+        }
+        Err(AdminError::bad(format!(
+            "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
+        )))
     }
 
     pub(super) async fn snapshot(&self, call: &Call) -> Result<PerNode<Snapshot>, AdminError> {

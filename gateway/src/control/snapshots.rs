@@ -81,7 +81,9 @@ impl Control {
     pub async fn keep_schedules(&self) -> Result<(), DomainError> {
         for settings in self.all_settings().await? {
             if settings.document(Snapshots::NUMBER).is_some() {
-                let keep = |kept: &mut Snapshots| Ok(kept.keep_schedule(self.rows.env.wall_millis()));
+                let keep = |kept: &mut Snapshots| {
+                    Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.keep_schedule(now_ms)))
+                };
                 self.change_snapshots(settings.bucket, keep).await?;
             }
         }

@@ -187,8 +187,8 @@ mod tests {
     use super::*;
     use crate::error::DomainError;
     use futures::future::join_all;
+    use hayloft_common::watch;
     use std::sync::Arc;
-    use tokio::sync::watch;
 
     /// A wait for a number to be set, and how many were begun.
     struct Source(watch::Sender<Option<u32>>, Arc<AtomicUsize>);

@@ -94,9 +94,15 @@ async fn watch_rules(gateway: &Weak<Gateway>, env: &Env, answered: &Answered) {
 pub async fn run_due(gateway: &Arc<Gateway>, env: &Env, answered: &Answered) -> Result<(), DomainError> {
     for settings in gateway.control.all_settings().await? {
         let Some(document) = settings.document(Lifecycle::NUMBER) else { continue };
+        let Some(confirmed_ms) = env.confirmed_wall_millis() else {
+            tracing::warn!(
+                "lifecycle rules are not applied until a majority of the storage nodes has reported its clock"
+            );
+            break;
+        };
         let now_ms = env.wall_millis();
         let record = RoundRecord {
-            day: now_ms / DAY_MS,
+            day: confirmed_ms / DAY_MS,
             rules: Hash::of(document).to_string(),
             seen_ms: now_ms,
             done: false,
@@ -210,7 +216,7 @@ impl Round<'_> {
     }
 
     async fn judge(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
-        let now_ms = self.env.wall_millis();
+        let now_ms = self.env.expiry_millis();
         let mut due = seen;
         due.retain(|(entry, position)| self.due(entry, *position, None, now_ms) != Due::default());
         while !due.is_empty() {
@@ -301,7 +307,7 @@ impl Round<'_> {
     async fn uploads(&mut self) -> Result<(), DomainError> {
         let mut start = UploadStart::Beginning;
         loop {
-            let now_ms = self.env.wall_millis();
+            let now_ms = self.env.expiry_millis();
             let list = ListUploads { start, max: MAX_LIST_PAGE, ..ListUploads::default() };
             let page = self.gateway.objects.list_uploads(&self.bucket, list).await?;
             let mut last = None;

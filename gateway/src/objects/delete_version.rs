@@ -183,10 +183,9 @@ impl Objects {
         if let Some(condition) = condition {
             condition.holds.check(version.live(), key)?;
         }
-        let now_ms = self.rows.env.wall_millis();
         let judges = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
         if judges {
-            check_lock(&version, now_ms, *bypass)?;
+            check_lock(&version, self.rows.env.expiry_millis(), *bypass)?;
         }
         self.check_snapshots(bucket, &version, current).await?;
         let is_marker = version.live().is_some_and(ObjectVersion::is_marker);
@@ -212,7 +211,7 @@ impl Objects {
         let mut rows = vec![object_row(bucket, key, stamp, state)];
         rows.extend(if_locked(&version));
         rows.push(kept_row(bucket, key, slot, stamp, ObjectState::Tombstone));
-        let is_retained = judges && check_lock(&version, now_ms, false).is_err();
+        let is_retained = judges && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
         Ok(Removal { rows, is_retained, is_marker, is_latest })
     }
 }

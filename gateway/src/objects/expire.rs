@@ -117,7 +117,7 @@ impl Objects {
             let (refused, outbox) = (Refused { newest: Stamp::ZERO, tried }, outbox.of_one_change(n));
             async move {
                 let (key, version) = (entry.key.as_str(), entry.version.id);
-                let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.wall_millis() };
+                let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.expiry_millis() };
                 plan.run(self.rows.begin_write_after(key, refused, outbox).await?).await
             }
         };
@@ -147,7 +147,7 @@ impl Objects {
         version: VersionId,
     ) -> Result<bool, DomainError> {
         let shard = Shard { bucket, index: shard };
-        let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.wall_millis() };
+        let plan = DeleteIfStill { shard, key, version, now_ms: self.rows.env.expiry_millis() };
         plan.run(self.rows.begin_write(shard, key).await?).await
     }
 }

@@ -45,6 +45,7 @@ impl Objects {
                 if version.slot().is_some() {
                     return self.purge_kept(*bucket, key, version).await;
                 }
+                self.check_snapshots_of_current(*bucket, owner, version).await?;
                 let done = self.delete_if_still(*bucket, *shard, key, version).await?;
                 Ok(if done { PurgedVersion::Object } else { PurgedVersion::Gone })
             }
@@ -61,6 +62,22 @@ impl Objects {
                 Ok(PurgedVersion::Upload)
             }
         }
+    }
+
+    /// A snapshot can also hold an object from before versioning, which has no row as a version.
+    async fn check_snapshots_of_current(
+        &self,
+        bucket: BucketId,
+        owner: &BlockOwner,
+        version: VersionId,
+    ) -> Result<(), DomainError> {
+        let row: Option<ObjectRow> = self.rows.read(owner.partition_key(), owner.row(version).1).await?;
+        let Some(row) = row else { return Ok(()) };
+        let bucket = match self.control.bucket_row(bucket).await {
+            Err(DomainError::NoSuchBucket { .. }) => return Ok(()),
+            found => Bucket { name: bucket.to_string(), row: found? },
+        };
+        self.check_snapshots(&bucket, &row, Some(&row)).await
     }
 
     async fn purge_kept(

@@ -8,6 +8,7 @@ mod job;
 mod lease;
 mod progress;
 mod round;
+mod space;
 mod worker;
 
 pub use progress::{Amount, Progress, Skipped, Stage, Wait};

@@ -4,6 +4,7 @@
 
 use super::job::Job;
 use super::progress::{Amount, Skipped, Stage, Wait};
+use super::space::SpaceBudget;
 use crate::domain::{Conversion, DomainError};
 use crate::lifecycle::Pace;
 use crate::rows::decode;
@@ -59,13 +60,20 @@ struct Round<'a> {
     found: Findings,
     /// The failed versions and the parts that were counted already.
     counted: BTreeSet<VersionId>,
+    space: SpaceBudget,
 }
 
 /// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
 pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
     let pace = Pace::new(job.env, job.answered);
-    let mut round =
-        Round { job, epoch: layout.epoch, pace, found: Findings::default(), counted: BTreeSet::new() };
+    let mut round = Round {
+        job,
+        epoch: layout.epoch,
+        pace,
+        found: Findings::default(),
+        counted: BTreeSet::new(),
+        space: SpaceBudget::default(),
+    };
     let is_counted = job.progress.lock().remaining.is_some();
     if !is_counted {
         let mut total = Amount::default();
@@ -172,7 +180,13 @@ impl Round<'_> {
         }
         while !due.is_empty() {
             let at_once = (self.pace.at_once() / PACE_DIVISOR).clamp(1, due.len());
-            let batch: Vec<ObjectRow> = due.drain(..at_once).collect();
+            let mut batch: Vec<ObjectRow> = Vec::new();
+            for row in due.drain(..at_once) {
+                match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
+                    Ok(()) => batch.push(row),
+                    Err((full, reason)) => drop(self.found.unscanned.insert(full, reason)),
+                }
+            }
             let calls: Vec<_> = batch
                 .iter()
                 .map(|row| objects.encrypt_blocks(row.bucket, row.shard, &row.key, row.slot))

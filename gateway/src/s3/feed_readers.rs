@@ -9,11 +9,12 @@ use futures::stream::{self, BoxStream};
 use hayloft_common::env::{BackOff, Env, TaskHandle};
 use hayloft_common::schema::feed::Cursor;
 use hayloft_common::schema::setting::EventFilter;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// What a shared reader keeps of the past. It always keeps its last batch.
 const RECENT_BATCHES: usize = 64;

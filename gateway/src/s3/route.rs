@@ -14,6 +14,45 @@ use http::{HeaderMap, Method};
 /// The parameter that selects the listen call. Clients repeat it for each event name.
 const EVENTS: &str = "events";
 
+/// Parameters that only a listing of one bucket has.
+const LISTING_PARAMETERS: [&str; 8] = [
+    "list-type",
+    "delimiter",
+    "marker",
+    "max-keys",
+    "start-after",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+];
+/// Headers that show the write of an object, where the request would otherwise create a bucket.
+const OBJECT_HEADERS: [&str; 2] = ["x-amz-copy-source", "x-amz-sdk-checksum-algorithm"];
+
+/// Refuses a request whose path lacks the bucket, because the client has put that into the host name. It would otherwise run as an
+/// operation one level up: a listing as ListBuckets, which looks like an empty bucket, or DeleteObject as DeleteBucket.
+fn check_addressing(method: &Method, level: Level, query: &Query, headers: &HeaderMap) -> S3Result<()> {
+    let is_for_bucket = |name: &str| LISTING_PARAMETERS.contains(&name) || SUB_RESOURCES.contains(&name);
+    let named = query.get("x-id").and_then(|name| operations::all().find(|operation| operation.name == name));
+    let is_misaddressed = match level {
+        Level::Service => {
+            query.iter().any(|(name, _)| is_for_bucket(name))
+                || named.is_some_and(|named| named.level != level)
+        }
+        Level::Bucket => {
+            let is_bare_put = method == Method::PUT && query.iter().next().is_none();
+            named.is_some_and(|named| named.level == Level::Object)
+                || is_bare_put && OBJECT_HEADERS.iter().any(|name| headers.contains_key(*name))
+        }
+        Level::Object => false,
+    };
+    if !is_misaddressed {
+        return Ok(());
+    }
+    let text = "The path of the request does not name its bucket. If the host name does, use path-style addressing in the client, or \
+                set s3_api.root_domain on the gateway.";
+    Err(S3Error::new(Code::InvalidRequest, text))
+}
+
 /// Finds the operation. `query` without the parameters of a presigned URL.
 pub(super) fn route(
     method: &Method,
@@ -26,6 +65,7 @@ pub(super) fn route(
             "ListenNotification, which listens to all buckets (name one bucket)",
         ));
     }
+    check_addressing(method, level, query, headers)?;
     let is_meant = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
     let mut of_method = operations::rows().filter(is_meant).peekable();
     if of_method.peek().is_none() {
@@ -158,6 +198,28 @@ mod tests {
         for Row { operation: Operation { name, .. }, .. } in OPERATIONS {
             assert!(table.iter().any(|row| row.4 == *name), "{name} is not in the table");
         }
+    }
+
+    #[test]
+    fn a_request_with_its_bucket_in_an_unknown_host_name_is_not_another_operation() {
+        for (method, level, query, header) in [
+            (Method::GET, Level::Service, "list-type=2&prefix=", ""),
+            (Method::GET, Level::Service, "prefix=a&delimiter=/", ""),
+            (Method::GET, Level::Service, "versions", ""),
+            (Method::GET, Level::Service, "x-id=ListObjects", ""),
+            (Method::POST, Level::Service, "delete", ""),
+            (Method::DELETE, Level::Bucket, "x-id=DeleteObject", ""),
+            (Method::GET, Level::Bucket, "x-id=GetObject", ""),
+            (Method::PUT, Level::Bucket, "", COPY),
+            (Method::PUT, Level::Bucket, "", "x-amz-sdk-checksum-algorithm"),
+        ] {
+            assert_eq!(find(&method, level, query, header), Err(Code::InvalidRequest), "{method} ?{query}");
+        }
+        assert_eq!(find(&Method::GET, Level::Service, "prefix=a", ""), Ok("ListBuckets"));
+        assert_eq!(
+            find(&Method::PUT, Level::Bucket, "cors", "x-amz-sdk-checksum-algorithm"),
+            Ok("PutBucketCors")
+        );
     }
 
     #[test]

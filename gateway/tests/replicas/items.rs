@@ -8,6 +8,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::k2v::{Context, Item, KeyRange, Marker, MarkerError};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::K2vItemRow;
+use hayloft_common::watch;
 use hayloft_gateway::store::items::K2vStore;
 use hayloft_proto::fanout::FanoutError;
 use hayloft_proto::k2v::{
@@ -22,7 +23,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 const BITS: u8 = 2;

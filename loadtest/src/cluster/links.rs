@@ -12,6 +12,7 @@
 use super::owner::Owners;
 use anyhow::{Context as _, Result};
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener};
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Deserialize;
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 /// Most bytes of one piece.
 const PIECE: usize = 64 << 10;

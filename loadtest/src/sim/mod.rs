@@ -12,6 +12,8 @@
 //! `operator k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `run` ← `meta scale` ← `command`.
 
 #[cfg(test)]
+mod accidents;
+#[cfg(test)]
 mod bridged;
 mod clients;
 mod command;

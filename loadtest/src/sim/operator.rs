@@ -379,7 +379,7 @@ async fn step_to_rest(world: &World, at: &(usize, Front)) -> bool {
     }
     let (manager, version) = (at.1.layout.clone(), active.current.version);
     if world.storage_hosts().any(|host| world.is_gone(host)) {
-        match command(&at.1, async move { manager.skip_dead(version, false).await }).await {
+        match command(&at.1, async move { manager.skip_dead(version, false, |_| 0).await }).await {
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));
             }

@@ -81,6 +81,12 @@ pub enum Bug {
     ParityUnchecked,
     /// In sparse gossip, a node calls no other node in place of a silent neighbour.
     NeighboursNotReplaced,
+    /// A member follows any forced layout.
+    FollowsForcedLayout,
+    /// Tombstones are collected without a new collection round.
+    NoCollectionRounds,
+    /// The clocks that a member has heard confirm a time, however few they are.
+    HeardClocksDecide,
     /// A gateway sends the row of a single-block object without waiting for the block.
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.
@@ -233,6 +239,9 @@ impl Bug {
             Self::CodeTheEnvelope => &[PlantedBug::CodeTheEnvelope],
             Self::ParityUnchecked => &[PlantedBug::ParityUnchecked],
             Self::NeighboursNotReplaced => &[PlantedBug::NeighboursNotReplaced],
+            Self::FollowsForcedLayout => &[PlantedBug::FollowsForcedLayout],
+            Self::NoCollectionRounds => &[PlantedBug::NoCollectionRounds],
+            Self::HeardClocksDecide => &[PlantedBug::HeardClocksDecide],
             Self::RowBeforeBlock => &[PlantedBug::RowBeforeBlock],
             Self::ReplayAlone => &[PlantedBug::ReplayAlone],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
@@ -280,6 +289,9 @@ impl Bug {
             | Self::ParityUnchecked
             | Self::RowBeforeBlock
             | Self::ReplayAlone
+            | Self::FollowsForcedLayout
+            | Self::NoCollectionRounds
+            | Self::HeardClocksDecide
             | Self::NeighboursNotReplaced => Workload::Objects,
         }
     }

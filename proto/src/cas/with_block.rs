@@ -34,6 +34,9 @@ const DISTANT: Duration = Duration::from_millis(5);
 /// Above a minute, so that a wait does not count for the node's latency. Callers give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
 
+/// How long a node counts as full after it has refused a write.
+const FULL_FOR: Duration = Duration::from_mins(10);
+
 /// Ends calls that continue in the background after the put of their block has failed or was cancelled.
 const BLOCK_TIMEOUT: Duration = TRANSFER_LIFETIME;
 
@@ -92,12 +95,14 @@ pub(super) fn begin<'a>(
     let progress = Arc::new(Watched::new(Progress::default()));
     let sender = progress.clone();
     let store_block = async move {
+        let write = (!has_full_replica(cluster, &block)).then_some(sealed);
+        let is_announced = write.is_some();
         let watch_near_copies = async {
-            let near = near_copies(cluster, block, digest).await;
+            let near = if is_announced { near_copies(cluster, block, digest).await } else { None };
             sender.set(Progress { near, is_on_quorum: false });
             std::future::pending().await
         };
-        let put = relay.put_admitted(admission, PutBlock { write: Some(sealed), ..put }, envelope);
+        let put = relay.put_admitted(admission, PutBlock { write, ..put }, envelope);
         let stored: Result<(), FanoutError> = tokio::select! { biased;
             stored = put => stored,
             never = watch_near_copies => never,
@@ -109,6 +114,15 @@ pub(super) fn begin<'a>(
         store_block,
         AfterBlock { cluster: cluster.clone(), block, is_fresh, progress, unanswered: Arc::default() },
     ))
+}
+
+/// Rows are not staged then: after a crash, a node could not copy their block to a quorum without every other replica.
+fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
+    let layout = cluster.layout();
+    let nodes = layout.read_set(layout.partition_of(&place_of_block(block))).unwrap_or_default();
+    nodes
+        .into_iter()
+        .any(|node| cluster.pool().meter(node).full.last().is_some_and(|at| at.elapsed() < FULL_FOR))
 }
 
 /// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.

@@ -1,42 +1,115 @@
-//! The cluster's time: the median of the wall clocks that gossip replies report.
+//! The cluster's time, from the wall clocks that gossip replies report (`common/docs/data-safety.md`, "Clocks").
+//!
+//! Only nodes with a role count. Bridges and spare nodes cost nothing to add, and could otherwise outvote them.
 
 use super::Membership;
 use hayloft_common::id::NodeId;
+use hayloft_common::planted::PlantedBug;
 use std::collections::BTreeMap;
 
+/// No clock that somebody has set shows an earlier time: 1 December 2026, in milliseconds since the epoch.
+const NO_EARLIER: u64 = 1_796_083_200_000;
+
 impl Membership {
-    /// How far the cluster's time, the median of the storage nodes' wall clocks, is ahead of this node's, in
-    /// milliseconds. 0 while no other node was heard. For what compares with the world's clocks (signatures, expiry);
-    /// the order of writes does not depend on it.
-    /// (By its own clock, a gateway on a machine whose clock nobody has set would refuse every honest client.)
-    ///
-    /// Clocks that nobody has set don't count: a small computer that was without power may start decades ago.
+    /// How far the cluster's time is ahead of this member's clock, in milliseconds. It is the best guess, for signatures and
+    /// `Last-Modified`: a gateway whose clock nobody has set would otherwise refuse every honest client. The order of writes does not
+    /// depend on it, and deletions use [`Membership::confirmed_time_ms`].
     pub fn clock_offset_ms(&self) -> i64 {
-        let own = self.cluster.env().wall_millis();
-        let mut offsets: Vec<i64> = self.clocks.lock().values().copied().collect();
-        if self.me.is_some() {
+        let layout = self.cluster.layout();
+        let counts = |node: NodeId| layout.is_empty() || layout.has_role(node);
+        let mut offsets: Vec<i64> = self
+            .clocks
+            .lock()
+            .iter()
+            .filter(|(node, _)| counts(**node))
+            .map(|(_, read)| read.ahead_ms)
+            .collect();
+        if self.me.is_some() && counts(self.cluster.pool().local_id()) {
             offsets.push(0);
         }
-        if offsets.iter().any(|ahead| is_set(own, *ahead)) {
-            offsets.retain(|ahead| is_set(own, *ahead));
-        } else if is_set(own, 0) {
-            return 0;
+        median_offset(self.cluster.env().wall_millis(), offsets)
+    }
+
+    /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has been heard. With sparse gossip, a
+    /// storage node hears only its partners, so those are the voters.
+    pub fn confirmed_time_ms(&self) -> Option<u64> {
+        let (env, own) = (self.cluster.env(), self.cluster.pool().local_id());
+        let mut voters = self.cluster.layout().storage_nodes();
+        if self.me.is_some() && self.is_sparse() {
+            let overlay = self.overlay.lock();
+            voters.retain(|node| *node == own || overlay.partners.contains(node));
         }
-        offsets.sort_unstable();
-        offsets.get(offsets.len() / 2).copied().unwrap_or(0)
+        let (clocks, uptime_ms) = (self.clocks.lock(), env.now().as_millis() as u64);
+        let time = |node: &NodeId| {
+            let heard = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
+            if *node == own { Some(env.wall_millis()) } else { heard }
+        };
+        let times: Vec<u64> = voters.iter().filter_map(time).collect();
+        if self.cluster.pool().trust().has_bug(PlantedBug::HeardClocksDecide) {
+            return reached_by_majority(times.clone(), times.len().saturating_sub(1));
+        }
+        reached_by_majority(times, voters.len())
     }
 
     /// How far each storage node's clock is ahead of the cluster's time, in milliseconds.
     pub fn clocks(&self) -> BTreeMap<NodeId, i64> {
         let ahead = self.clock_offset_ms();
-        self.clocks.lock().iter().map(|(node, theirs)| (*node, theirs.saturating_sub(ahead))).collect()
+        self.clocks.lock().iter().map(|(node, read)| (*node, read.ahead_ms.saturating_sub(ahead))).collect()
     }
 }
 
-/// No clock that somebody has set shows an earlier time: 1 December 2026, in milliseconds since the epoch.
-const NO_EARLIER: u64 = 1_796_083_200_000;
+/// The median of the clocks that were set: a small computer that was without power may start decades ago. Our own clock breaks a tie.
+fn median_offset(own_ms: u64, mut offsets: Vec<i64>) -> i64 {
+    let is_set = |ahead: &i64| own_ms.saturating_add_signed(*ahead) >= NO_EARLIER;
+    if offsets.iter().any(is_set) {
+        offsets.retain(is_set);
+    } else if is_set(&0) {
+        return 0;
+    }
+    offsets.sort_unstable();
+    let middle = [offsets.len() / 2, offsets.len().saturating_sub(1) / 2];
+    middle
+        .iter()
+        .filter_map(|at| offsets.get(*at).copied())
+        .min_by_key(|ahead| ahead.unsigned_abs())
+        .unwrap_or(0)
+}
 
-/// Whether the clock that is so far ahead of ours was set.
-fn is_set(own_ms: u64, ahead_ms: i64) -> bool {
-    own_ms.saturating_add_signed(ahead_ms) >= NO_EARLIER
+fn reached_by_majority(mut times: Vec<u64>, voters: usize) -> Option<u64> {
+    times.sort_unstable();
+    times.into_iter().nth_back(voters / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = NO_EARLIER + 1000;
+    const YEAR: i64 = 365 * 86_400_000;
+
+    #[test]
+    fn no_minority_of_clocks_confirms_a_future_time() {
+        for voters in 1..=7_usize {
+            for ahead in 0..=voters / 2 {
+                for right in 0..=voters - ahead {
+                    let times = [vec![NOW; right], vec![u64::MAX; ahead]].concat();
+                    let expected = (times.len() > voters / 2).then_some(NOW);
+                    assert_eq!(
+                        reached_by_majority(times, voters),
+                        expected,
+                        "{right} and {ahead} of {voters}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_best_guess_ignores_unset_clocks_and_prefers_our_own_in_a_tie() {
+        assert_eq!(median_offset(NOW, vec![YEAR, 5]), 5);
+        assert_eq!(median_offset(NOW, vec![YEAR, 5, YEAR]), YEAR);
+        assert_eq!(median_offset(NOW, vec![-50 * YEAR, -50 * YEAR, 7]), 7);
+        assert_eq!(median_offset(NOW, vec![-50 * YEAR]), 0);
+        assert_eq!(median_offset(0, Vec::new()), 0);
+    }
 }

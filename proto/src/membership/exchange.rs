@@ -1,8 +1,10 @@
 //! Both sides of one exchange. The caller chooses its form: whole lists unless their digests agree, or the changes after a cursor.
 
 use super::Membership;
+use super::clock_reading::Reading;
 use super::journal::{Cursor, Entries};
 use crate::body::Body;
+use crate::forced;
 use crate::message::{
     self,
     membership::{Exchange, ExchangeReply, Notices},
@@ -10,6 +12,7 @@ use crate::message::{
 use crate::one_way::Direction;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Progress, is_forced_since};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -89,6 +92,16 @@ impl Membership {
             && reply.notices.roster == self.cluster.pool().trust().digest()
     }
 
+    /// Whether a member that has just started should first hear from nodes that have not followed the forced layout of `epoch`.
+    fn awaits_earlier_layout(&self, epoch: u64) -> bool {
+        let is_left_behind = |(node, progress): (&NodeId, &Progress)| {
+            is_forced_since(progress.epoch, epoch) && forced::may_be_up(self.cluster.pool(), *node)
+        };
+        self.cluster.layout().is_empty()
+            && self.cluster.env().now().saturating_sub(self.started) < 2 * DEADLINE
+            && self.progress().iter().any(is_left_behind)
+    }
+
     async fn exchange_once(&self, id: NodeId) -> bool {
         let before = (!self.is_sparse()).then(|| self.snapshot());
         let (entries, known, sent) = if self.is_sparse() {
@@ -135,14 +148,15 @@ impl Membership {
         }
         self.known_by.lock().insert(id, reply.known);
         if reply.wall_ms > 0 {
-            let ahead = reply.wall_ms.cast_signed() - self.cluster.env().wall_millis().cast_signed();
-            self.clocks.lock().insert(id, ahead);
+            self.clocks.lock().insert(id, Reading::new(self.cluster.env(), reply.wall_ms));
         }
         if let Some(staged) = &reply.staged {
             self.merge_staged(staged);
         }
         if let Some(layout) = reply.layout {
-            self.cluster.learn(layout).await;
+            if !self.awaits_earlier_layout(layout.epoch) {
+                self.cluster.learn(layout).await;
+            }
         } else if reply.epoch < self.cluster.layout().epoch {
             self.cluster.teach(id);
         }

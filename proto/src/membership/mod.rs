@@ -8,6 +8,7 @@
 //! peer delays no other. In a large cluster a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`).
 //! In a small one, it rarely calls a peer that has nothing to learn.
 
+mod clock_reading;
 mod clocks;
 mod discovery;
 mod exchange;
@@ -27,7 +28,8 @@ use hayloft_common::config::Peer;
 use hayloft_common::crdt::Crdt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{Acks, Progress, StagedChanges};
+use hayloft_common::layout::{Acks, Progress, StagedChanges, is_forced_since};
+use hayloft_common::watch;
 use journal::{Entry, Journal};
 use overlay::Overlay;
 use parking_lot::Mutex;
@@ -36,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// Between two rounds with the same peer, give or take a quarter.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -75,8 +77,7 @@ pub struct Membership {
     known_by: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     /// The peers whose latest reply showed that they know the same, with this member's state at that time.
     agreed: Mutex<BTreeMap<NodeId, Snapshot>>,
-    /// How far each storage node's wall clock is ahead of ours, in milliseconds.
-    clocks: Mutex<BTreeMap<NodeId, i64>>,
+    clocks: Mutex<BTreeMap<NodeId, clock_reading::Reading>>,
     /// Asks for a round of gossip at once.
     gossip_now: Notify,
     /// Peers that an exchange is under way with, and whether another is to follow.
@@ -232,6 +233,9 @@ impl Membership {
     /// How far each storage node is with the layout, by what it said last; this one among them, if it is one.
     pub fn progress(&self) -> Acks {
         let mut acks = self.acks.lock().clone();
+        // A node that was forced into a cluster of its own reports on other layouts than ours.
+        let epoch = self.cluster.layout().epoch;
+        acks.retain(|_, progress| !is_forced_since(epoch, progress.epoch));
         if let Some(me) = &self.me {
             let mut me = me.lock();
             me.adopt(self.cluster.layout().epoch);
@@ -375,6 +379,13 @@ impl Membership {
         }
         if newer {
             self.news.send_modify(|count| *count += 1);
+        }
+    }
+
+    /// Stops this storage node from serving, because a peer has shown that its metadata went back in time.
+    pub fn note_rollback(&self) {
+        if let Some(incarnation) = self.me.as_ref().map(|me| me.lock().info.incarnation) {
+            self.note_outlived(incarnation);
         }
     }
 

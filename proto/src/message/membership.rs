@@ -8,7 +8,7 @@ use hayloft_common::layout::{
     AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
 };
 use hayloft_common::telemetry::totals::RequestTotals;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 
@@ -176,7 +176,7 @@ pub struct DiskStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadReport {}
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct NodeReport {
     pub status: NodeStatus,
     /// The newest layout version for which the node has all rows and blocks; 0 if none.
@@ -191,11 +191,53 @@ pub struct NodeReport {
     /// Blocks that it needs, and of which no other node has a good copy.
     pub lost_blocks: u64,
     /// `None` if the node has no fragment, nothing to trim and no spool.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub shares: Option<ShareStats>,
     /// It is still comparing its rows with a peer that has just connected.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub is_catching_up: bool,
+    /// The problems that its last finished verification found.
+    #[serde(default)]
+    pub verify_problems: u64,
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for NodeReport {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            status,
+            synced,
+            not_serving,
+            metadata_writable,
+            used_bytes,
+            peers,
+            lost_blocks,
+            shares,
+            is_catching_up,
+            verify_problems,
+        } = self;
+        if *is_catching_up || *verify_problems > 0 {
+            (
+                status,
+                synced,
+                not_serving,
+                metadata_writable,
+                used_bytes,
+                peers,
+                lost_blocks,
+                shares,
+                is_catching_up,
+                verify_problems,
+            )
+                .serialize(serializer)
+        } else if shares.is_some() {
+            (status, synced, not_serving, metadata_writable, used_bytes, peers, lost_blocks, shares)
+                .serialize(serializer)
+        } else {
+            (status, synced, not_serving, metadata_writable, used_bytes, peers, lost_blocks)
+                .serialize(serializer)
+        }
+    }
 }
 
 /// A node's connection to another storage node.

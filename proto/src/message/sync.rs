@@ -3,11 +3,13 @@
 
 use super::message;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::TableId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Sum and number of a set of rows (`storage::tables::fingerprint`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,6 +241,21 @@ pub struct ReadRenewalsReply {
     pub ages_ms: Vec<Option<u64>>,
 }
 
+/// Exchanges the latest known collection rounds of some nodes, durably. The reply has the receiver's rounds of the same nodes. A node
+/// that has forgotten a round of its own refuses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExchangeRounds {
+    pub rounds: BTreeMap<NodeId, u64>,
+    /// The receiver first begins its next round.
+    pub advance: bool,
+}
+
+/// Asks in which partitions the node lacks blocks that it should have.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadIncomplete {}
+
+message!(ExchangeRounds => BTreeMap<NodeId, u64>, 71, Small, epoch: false, from: Layout);
+message!(ReadIncomplete => BTreeSet<Partition>, 72, Small, epoch: true, from: Members);
 message!(ReadTotals => Totals, 60, Small, epoch: true, from: Layout);
 message!(ReadLeaves => LeavesReply, 61, Small, epoch: true, from: Layout);
 message!(SyncRows => SyncRowsReply, 62, Bulk, epoch: true, from: Layout);

@@ -3,10 +3,10 @@
 use crate::meta::{Batch, Space};
 use crate::tables::key;
 use hayloft_common::schema::TableId;
+use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// See [`crate::tables::Tables::watched_key`].
 type WatchedKey = (Space, Vec<u8>);
@@ -58,7 +58,7 @@ impl Drop for Watcher {
     fn drop(&mut self) {
         let mut watched = self.watchers.0.lock();
         // The receiver is dropped under the lock, so that exactly one of the last two watchers finds itself alone.
-        drop(std::mem::replace(&mut self.changes, watch::channel(()).1));
+        drop(std::mem::replace(&mut self.changes, watch::Sender::new(()).subscribe()));
         if watched.get(&self.key).is_some_and(|sender| sender.receiver_count() == 0) {
             watched.remove(&self.key);
         }

@@ -90,6 +90,15 @@ impl MemoryDisk {
         })))
     }
 
+    /// Another disk with what is durable on this one, like the snapshot of a stopped VM.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let (copy, stable) = (Self::new(), self.0.lock().stable.clone());
+        copy.0.lock().live.clone_from(&stable);
+        copy.0.lock().stable = stable;
+        copy
+    }
+
     /// Opens the engine; one at a time.
     pub fn open(&self) -> Result<MemoryEngine, MetaError> {
         let mut state = self.0.lock();

@@ -14,7 +14,7 @@ use crate::meta::{Batch, Space};
 use crate::node::index_entry;
 use crate::tables::queue::{self, Work};
 use crate::workers::disks::block_copies;
-use crate::workers::repair::read_ahead;
+use crate::workers::repair::{backlog, read_ahead};
 use crate::write_ahead::RedoRecord;
 use bytes::Bytes;
 use futures::future::Either;
@@ -36,7 +36,7 @@ use hayloft_proto::message::block::{
     FindBlock, FoundBlock, GetBlock, GetSlice, PassBlock, PassBlockReply, PutBlock, PutWhole, ReferBlocks,
     ReferBlocksReply, ReportBlock,
 };
-use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead};
+use hayloft_proto::message::sync::{HaveBlocks, HaveBlocksReply, ReadAhead, ReadIncomplete};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows, WriteRowsReply};
 use std::sync::Arc;
 use std::time::Duration;
@@ -336,6 +336,15 @@ impl Service {
             request.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
         reply(&HaveBlocksReply::of(&shares.await?))
+    }
+
+    pub(super) async fn read_incomplete(&self, _: Request<ReadIncomplete>) -> Answer {
+        let found = self
+            .node
+            .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
+        let mut incomplete = found.await?;
+        incomplete.extend(self.node.control.not_serving());
+        reply(&incomplete)
     }
 
     pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> Answer {

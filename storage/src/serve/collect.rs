@@ -6,6 +6,8 @@ use crate::commit::Job;
 use crate::meta::Space;
 use crate::tables::queue::{Entry, Kind, Work};
 use crate::tables::{Overlay, with_row};
+use crate::workers::gc::rollback;
+use crate::workers::gc::tombstones::is_permanent;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -13,9 +15,9 @@ use hayloft_common::schema::{Row, RowError, TableId, place_of_block};
 use hayloft_common::times::MESSAGE_LIFETIME;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{
-    AreQueued, AreQueuedReply, CollectTombstones, HoldTombstones, HoldTombstonesReply, MAX_ARE_QUEUED,
-    MAX_READ_HEADS, MAX_REFERENCES, MAX_TOMBSTONES, MAX_WORK_DONE, ReadHeads, ReadHeadsReply, ReadRenewals,
-    ReadRenewalsReply, WorkDone,
+    AreQueued, AreQueuedReply, CollectTombstones, ExchangeRounds, HoldTombstones, HoldTombstonesReply,
+    MAX_ARE_QUEUED, MAX_READ_HEADS, MAX_REFERENCES, MAX_TOMBSTONES, MAX_WORK_DONE, ReadHeads, ReadHeadsReply,
+    ReadRenewals, ReadRenewalsReply, WorkDone,
 };
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode, WriteRows};
 use serde_bytes::ByteBuf;
@@ -76,6 +78,9 @@ impl Service {
             let text = format!("this node is not a replica of partition {}", partition.0);
             return Err(RpcError::remote(RemoteCode::NotReady, text));
         }
+        if is_permanent(table, self.node.control.cluster.key_state()) {
+            return Err(RpcError::bad_request("the tombstones of this table are never collected"));
+        }
         let of_partition = |key: &ByteBuf| key.starts_with(&partition.0.to_be_bytes());
         if !rows.iter().all(|(key, _)| of_partition(key)) {
             return Err(RpcError::bad_request("a tombstone belongs to another partition"));
@@ -84,6 +89,12 @@ impl Service {
         let rows = rows.into_iter().map(|(key, row)| (table, Bytes::from(key.into_vec()), hash(row.0)));
         self.node.rows.submit_at(epoch, Job::collect(rows.collect())).await?;
         reply(&())
+    }
+
+    pub(super) async fn exchange_rounds(&self, request: Request<ExchangeRounds>) -> Answer {
+        let ExchangeRounds { rounds, advance } = request.message;
+        rollback::merge(&self.node, &rounds, advance).await?;
+        reply(&self.node.control.layout_store.rounds(rounds.into_keys()).await)
     }
 
     /// Removes work that another replica has done from the queue, unless it was queued again recently.

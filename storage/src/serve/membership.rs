@@ -113,6 +113,7 @@ impl Service {
             lost_blocks: self.background.block_work.lost().len() as u64,
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
             is_catching_up: self.background.sync.is_catching_up(),
+            verify_problems: self.background.verification.problems(),
         })
     }
 

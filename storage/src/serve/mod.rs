@@ -173,6 +173,8 @@ answers! {
         SyncRows => sync_rows,
         HoldTombstones => hold_tombstones,
         CollectTombstones => collect_tombstones,
+        ExchangeRounds => exchange_rounds,
+        ReadIncomplete => read_incomplete,
         WorkDone => work_done,
         ReadHeads => read_heads,
         ReadRenewals => read_renewals,

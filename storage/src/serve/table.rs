@@ -36,11 +36,12 @@ impl Service {
         reply(&WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
-    /// The current cluster time, against which the expiry of object locks is checked.
+    /// The time against which the expiry of object locks is checked. Both a majority of the nodes and this one must have reached it.
     pub(super) fn asked_ms(&self) -> Option<u64> {
-        let ahead = self.node.control.membership.clock_offset_ms();
         let judges = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
-        judges.then(|| self.node.env.wall_millis().saturating_add_signed(ahead))
+        judges.then(|| {
+            self.node.control.membership.confirmed_time_ms().unwrap_or(0).min(self.node.env.wall_millis())
+        })
     }
 
     /// Checks the rows and events of a write. Returns the argument of [`Job::with_feed`].

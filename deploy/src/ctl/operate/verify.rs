@@ -9,6 +9,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     BucketListItem, Endpoint, LaunchRepairOperation, PerNode, RepairType, Verification,
 };
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -20,10 +21,20 @@ const PAUSE: Duration = Duration::from_millis(500);
 const DEAD_BYTES: &str = "dead bytes in packed files";
 
 const LOST_BLOCK: &str = "block without a good copy on any node";
+const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
 
 /// The kinds of finding that have advice of their own.
-const ADVICE: [(&str, &str); 2] = [
+const ADVICE: [(&str, &str); 4] = [
+    (
+        NEEDS_ABSENT,
+        "Some objects cannot be read until an unreachable node returns, and are lost if it never does. Keep its disks.",
+    ),
+    (
+        UNLISTED,
+        "The list of objects is not complete. Restore or purge those that it names, then verify again for the next ones.",
+    ),
     (
         LOST_BLOCK,
         "Some objects cannot be read. Bring back any missing disk or node, or restore them from a backup; `hayloft block info HASH` \
@@ -45,7 +56,8 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
     loop {
         tokio::time::sleep(PAUSE).await;
-        let (json, mut answers) = get::<Verification>(client, Endpoint::GetVerification, &verify.on).await?;
+        let (mut json, mut answers) =
+            get::<Verification>(client, Endpoint::GetVerification, &verify.on).await?;
         // A node that missed the start has only the findings of an earlier round.
         for (node, error) in &started.error {
             answers.success.remove(node);
@@ -59,6 +71,14 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let (wrong, lost) = (count_wrong(&answers), lost_objects(&answers));
         let buckets = if lost.is_empty() { BTreeMap::new() } else { bucket_names(client).await };
         let text = format!("{}{}\n{}", found(&answers), show_lost(&lost, &buckets), verdict(&answers, wrong));
+        if let Some(json) = json.as_object_mut() {
+            let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
+            json.insert("lostObjects".into(), objects.collect());
+            json.insert(
+                "isLostListComplete".into(),
+                (!wrong_by_kind(&answers).contains_key(UNLISTED)).into(),
+            );
+        }
         let mut report = report(json, text, &answers);
         if wrong > 0 && report.refusal.is_none() {
             report.refusal = Some(format!("verification found {wrong} problems"));
@@ -80,6 +100,7 @@ fn wrong_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
 /// A node that is down makes the verification incomplete. That its peers miss it is no further problem.
 fn count_wrong(answers: &PerNode<Verification>) -> u64 {
     let mut kinds = wrong_by_kind(answers);
+    kinds.remove(UNLISTED);
     if !answers.error.is_empty() {
         kinds.remove(UNREACHABLE);
     }
@@ -88,7 +109,11 @@ fn count_wrong(answers: &PerNode<Verification>) -> u64 {
 
 /// The object and the block that a sample of a lost block names.
 fn lost_block(sample: &str) -> Option<(&str, &str)> {
-    let (block, object) = sample.strip_prefix(LOST_BLOCK)?.strip_prefix(": ")?.split_once(", of ")?;
+    let (block, object) = sample
+        .strip_prefix(LOST_BLOCK)
+        .or(sample.strip_prefix(NEEDS_ABSENT))?
+        .strip_prefix(": ")?
+        .split_once(", of ")?;
     Some((object, block))
 }
 
@@ -96,6 +121,36 @@ fn lost_block(sample: &str) -> Option<(&str, &str)> {
 fn lost_objects(answers: &PerNode<Verification>) -> BTreeMap<&str, &str> {
     let samples = answers.success.values().flat_map(|findings| &findings.samples);
     samples.map(String::as_str).filter_map(lost_block).collect()
+}
+
+/// An object that a node has named as `object "KEY" in bucket ID[, version ID | , unfinished upload ID]`, for scripts.
+fn lost_json(object: &str, block: &str, buckets: &BTreeMap<String, String>) -> Option<Value> {
+    let (key, place) = object.strip_prefix("object ")?.rsplit_once(" in bucket ")?;
+    let (id, which) = place.split_once(", ").unwrap_or((place, ""));
+    Some(json!({
+        "bucketId": id, "bucket": buckets.get(id), "key": unquote(key)?, "block": block,
+        "version": which.strip_prefix("version "), "upload": which.strip_prefix("unfinished upload "),
+    }))
+}
+
+/// The string whose `Debug` form is `quoted`.
+fn unquote(quoted: &str) -> Option<String> {
+    let (mut text, mut chars) = (String::new(), quoted.strip_prefix('"')?.strip_suffix('"')?.chars());
+    while let Some(next) = chars.next() {
+        text.push(match (next == '\\').then(|| chars.next()).flatten() {
+            None => next,
+            Some('n') => '\n',
+            Some('r') => '\r',
+            Some('t') => '\t',
+            Some('0') => '\0',
+            Some('u') => {
+                let digits: String = chars.by_ref().skip(1).take_while(|digit| *digit != '}').collect();
+                char::from_u32(u32::from_str_radix(&digits, 16).ok()?)?
+            }
+            Some(escaped) => escaped,
+        });
+    }
+    Some(text)
 }
 
 /// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.
@@ -140,6 +195,8 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
             .fold(String::new(), |all, (_, text)| all + text + "\n");
         let next = if has(LOST_BLOCK) {
             "No repair can restore the lost blocks; `hayloft block purge` gives them up."
+        } else if has(NEEDS_ABSENT) {
+            "Bring the node back, then verify again."
         } else {
             "Run `hayloft repair tables` and `hayloft repair blocks`, then verify again."
         };
@@ -227,6 +284,17 @@ mod tests {
             lines,
             ["  object \"a, of b\" in bucket photos, version 7: b2", "  object \"c\" in bucket 02: b3"]
         );
+    }
+
+    #[test]
+    fn a_script_gets_every_key_as_it_is() {
+        let buckets = [("01".to_owned(), "photos".to_owned())].into();
+        for key in ["a", "a\" in bucket 02, version 3", "\\n\n\t\0\u{1b}[0m\u{301}é'"] {
+            let object =
+                lost_json(&format!("object {key:?} in bucket 01, version 7"), "b1", &buckets).unwrap();
+            let expected = json!({"bucketId": "01", "bucket": "photos", "key": key, "block": "b1", "version": "7", "upload": null});
+            assert_eq!(object, expected);
+        }
     }
 
     #[test]

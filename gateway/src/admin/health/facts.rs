@@ -6,7 +6,7 @@ use crate::reseal::Progress;
 use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges, is_forced_since};
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
@@ -39,6 +39,8 @@ pub struct Facts {
     pub encryption: EncryptionFacts,
     /// `None` until the feeds have been surveyed.
     pub feeds: Option<Arc<[BucketFeed]>>,
+    /// The machines of the roster that have a gateway.
+    pub gateway_machines: Vec<String>,
 }
 
 /// What a gateway knows about the cluster's keys. The default is a cluster without encryption.
@@ -75,6 +77,8 @@ pub struct NodeFacts {
     pub via: Option<NodeId>,
     /// Whether the gateway has a connection to it.
     pub connected: bool,
+    /// A forced layout separates it from this gateway, so it does not count as connected.
+    pub split: Option<Split>,
     /// Why the gateway's last attempt to connect failed.
     pub dial_error: Option<String>,
     /// Whether it answered the last request for its report.
@@ -84,6 +88,23 @@ pub struct NodeFacts {
     pub clock_ahead_ms: i64,
     /// Of a witness.
     pub spool_trend: Option<SpoolTrend>,
+}
+
+/// On which side of a forced layout a node is, if the gateway is on the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Split {
+    Forced,
+    Abandoned,
+}
+
+impl Split {
+    pub(super) fn of(gateway_epoch: u64, node_epoch: u64) -> Option<Self> {
+        if is_forced_since(gateway_epoch, node_epoch) {
+            Some(Self::Forced)
+        } else {
+            is_forced_since(node_epoch, gateway_epoch).then_some(Self::Abandoned)
+        }
+    }
 }
 
 impl NodeFacts {
@@ -157,9 +178,34 @@ impl Facts {
         up.len() == 1 && zones(true).difference(&up).count() > 1
     }
 
+    /// The zone in which all gateways run, if the layout has other zones. A gateway on a machine without a node may be anywhere.
+    pub(super) fn sole_gateway_zone(&self) -> Option<&str> {
+        let zone_of = |machine: &String| {
+            let mut nodes =
+                self.nodes.iter().filter(|(_, node)| !node.removed && node.machine.as_ref() == Some(machine));
+            nodes.find_map(|(id, _)| self.zone(*id))
+        };
+        let zone = zone_of(self.gateway_machines.first()?)?;
+        let has_others = self.layout.current.roles.values().any(|role| role.zone != zone);
+        (has_others && self.gateway_machines.iter().all(|machine| zone_of(machine) == Some(zone)))
+            .then_some(zone)
+    }
+
+    /// The nodes whose last verification found problems, and how many.
+    pub(super) fn failed_verifications(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        let problems =
+            self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?.verify_problems)));
+        problems.filter(|(id, count)| *count > 0 && self.is_member(*id))
+    }
+
     /// Whether a node has a role in a live layout.
     pub(super) fn is_member(&self, id: NodeId) -> bool {
         self.zone(id).is_some()
+    }
+
+    /// Whether trouble with a node degrades the cluster: it has a role, or had one until a layout was forced.
+    pub(super) fn matters(&self, id: NodeId) -> bool {
+        self.is_member(id) || self.nodes.get(&id).is_some_and(|node| node.split.is_some())
     }
 
     pub(super) fn zone(&self, id: NodeId) -> Option<&str> {
@@ -212,7 +258,8 @@ impl Facts {
             return NodeState::Down;
         }
         let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
-            let is_heard = self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
+            let is_heard = self.nodes.get(&id).is_some_and(|node| node.split.is_some())
+                || self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
             return if is_heard { NodeState::Unreachable } else { NodeState::Down };
         };
         match node.current() {

@@ -63,7 +63,11 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         zones_up: zones(&up),
         zone_failures_tolerated: tally
             .fewest_spare_zones
-            .filter(|_| !zone_holds_sole_bridge(facts) && full_witness.is_none())
+            .filter(|_| {
+                !zone_holds_sole_bridge(facts)
+                    && facts.sole_gateway_zone().is_none()
+                    && full_witness.is_none()
+            })
             .filter(|_| shares.is_none() || facts.lost_blocks() == 0)
             .unwrap_or(0),
     });
@@ -250,6 +254,9 @@ fn summary(
             format!("All data can be read, but {why}.{also}")
         }
         _ if no_spare.is_some() => format!("All data is available, but {}", no_spare.unwrap_or_default()),
+        _ if facts.failed_verifications().next().is_some() => {
+            "Some data may be damaged: the last verification failed.".to_owned()
+        }
         0 if replication_factor == 1 => {
             "All data is available, but it has only one copy: a disk failure would lose data.".to_owned()
         }

@@ -1,7 +1,7 @@
 //! Gathers the facts for the health model: the nodes' reports, the size of the buckets, and the state of their feeds.
 
 use super::encryption::readmitted;
-use super::facts::{EncryptionFacts, Facts, NodeFacts};
+use super::facts::{EncryptionFacts, Facts, NodeFacts, Split};
 use super::model::assess;
 use super::spool_trend::SpoolTrend;
 use super::survey::Survey;
@@ -200,10 +200,17 @@ impl Monitor {
         let unfinished = roster.as_ref().filter(|roster| !roster.is_secret_retired());
         let is_recovering = cluster.pool().trust().secret().is_none()
             && unfinished.is_some_and(|roster| roster.entries().len() == 1);
+        let gateways = roster
+            .iter()
+            .flat_map(|roster| roster.members())
+            .filter(|member| member.role == MemberRole::Gateway);
         let state = self.state.lock();
         let node = |id: NodeId| {
             let (member, stats) = (members.get(&id), cluster.pool().peer_stats(id));
             let (info, poll) = (peers.iter().find(|info| info.id == id), state.polls.get(&id));
+            let report =
+                poll.filter(|poll| stats.connected && poll.answered).and_then(|poll| poll.report.as_ref());
+            let split = report.and_then(|report| Split::of(cluster.layout().epoch, report.status.epoch));
             let facts = NodeFacts {
                 hostname: info.map(|info| info.hostname.clone()),
                 address: info.and_then(|info| info.addresses.first().cloned()),
@@ -212,7 +219,8 @@ impl Monitor {
                 removed: roster.as_ref().is_some_and(|roster| roster.is_removed(id)),
                 beside: own_machine.zip(member).map_or(stats.beside, |(own, member)| *own == member.name),
                 via: cluster.pool().bridge_to(id),
-                connected: stats.connected,
+                connected: stats.connected && split.is_none(),
+                split,
                 dial_error: cluster.pool().dial_error(id),
                 answered: poll.is_some_and(|poll| poll.answered),
                 report: poll.and_then(|poll| poll.report.clone()),
@@ -234,6 +242,7 @@ impl Monitor {
             unavailable,
             encryption,
             feeds: self.survey.feeds(),
+            gateway_machines: gateways.map(|member| member.name.clone()).collect(),
         }
     }
 
@@ -376,6 +385,7 @@ impl Monitor {
             peers: Vec::new(),
             lost_blocks: 0,
             is_catching_up: false,
+            verify_problems: 0,
             shares: None,
         }
     }

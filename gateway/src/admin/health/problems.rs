@@ -3,7 +3,7 @@
 //! The event log identifies a problem by its text without the figures, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
-use super::facts::{Facts, is_writable, stuck_blocks};
+use super::facts::{Facts, Split, is_writable, stuck_blocks};
 use super::shares::is_needed;
 use crate::http::tls::Renewal;
 use hayloft_common::config::size::{human_duration, human_size};
@@ -20,8 +20,6 @@ const RENEW_CERTIFICATE: Duration = Duration::from_hours(14 * 24);
 /// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
 const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 
-const FREE_SPACE: &str = "Delete data, add a disk or a node, or reduce this node's capacity in the layout.";
-
 const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
 const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
 const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
@@ -29,6 +27,7 @@ const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
 const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
+const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
 const NODE_STATES: &str = "monitoring.md#read-the-status";
 const CLOCKS: &str = "networking.md#clocks";
 const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
@@ -46,14 +45,25 @@ pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<Stri
 }
 
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
-    let members = || states.iter().filter(|(id, _)| facts.is_member(**id));
+    let members = || states.iter().filter(|(id, _)| facts.matters(**id));
     let mut all: Vec<Problem> = lost_blocks(facts.lost_blocks()).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
     all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
+    all.extend(facts.failed_verifications().map(|(id, count)| {
+        problem(
+            UNREADABLE_OBJECT,
+            format!("The last verification on {} found problems.", facts.name(id)),
+            format!(
+                "Problems: {count}. Run `hayloft verify` and follow its advice. This ends when it passes."
+            ),
+        )
+    }));
     let stores_data = |id: &NodeId| facts.nodes.get(id).is_some_and(|node| !node.bridge_only);
     all.extend(
-        reports().filter(|(id, _)| stores_data(id)).flat_map(|(id, report)| disks(&facts.name(id), report)),
+        reports()
+            .filter(|(id, _)| stores_data(id))
+            .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts))),
     );
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
     all.extend(match &facts.certificate_renewal {
@@ -106,6 +116,9 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
             "Finish the layout change: follow the next steps at the end of `hayloft status`.",
         ));
     }
+    if let Some(side) = node.split {
+        return Some(split(&name, side));
+    }
     let address = node.address.as_deref().unwrap_or("no address");
     let is_one_way = facts.links_to(id).any(|(_, link)| link.inbound_only && !link.connected);
     let (what, advice) = match state {
@@ -151,6 +164,34 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
     Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
 }
 
+fn split(name: &str, side: Split) -> Problem {
+    let (what, advice) = match side {
+        Split::Forced => (
+            format!("Storage node {name} was forced into a cluster of its own."),
+            "The other nodes refuse its layout and keep their data. Copy out anything that was written there since. Then stop its \
+             daemons, move its metadata database away, and start them.",
+        ),
+        Split::Abandoned => (
+            format!(
+                "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
+            ),
+            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise remove that machine, or \
+             move its metadata database away and restart it.",
+        ),
+    };
+    problem(FORCED_LAYOUT, what, advice)
+}
+
+/// A lower capacity moves data away only if there are more nodes than copies.
+fn free_space_advice(facts: &Facts) -> &'static str {
+    let layout = facts.layout.newest();
+    if layout.roles.len() > layout.parameters.replication_factor {
+        "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
+    } else {
+        "Delete data, add a disk to this node, or add a node to its zone."
+    }
+}
+
 fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     let left = match (report.not_serving.len(), report.status.to_fetch) {
         _ if !facts.is_member(id) => return None,
@@ -162,6 +203,12 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
             left.blocks
         ),
         (0, Some(left)) => format!("Blocks left to fetch: {}.", left.blocks),
+        (partitions, _) if facts.nodes.iter().any(|(id, node)| facts.is_member(*id) && !node.connected) => {
+            format!(
+                "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down; its log says why. If \
+             that node is lost for good, `hayloft meta trust` ends the wait."
+            )
+        }
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
     Some(problem(
@@ -171,21 +218,21 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     ))
 }
 
-fn disks(name: &str, report: &NodeReport) -> Vec<Problem> {
+fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
     let mut found = Vec::new();
     for disk in &report.status.disks {
         let subject = format!("Disk {} on {name}", disk.path);
         if disk.healthy {
             let low = low_space(disk.available, disk.total);
-            found.extend(low.map(|low| problem(DISK_FULL, format!("{subject} {low}."), FREE_SPACE)));
+            found.extend(low.map(|low| problem(DISK_FULL, format!("{subject} {low}."), free_space)));
         } else if disk.health.starts_with("full") {
-            found.push(problem(DISK_FULL, format!("{subject} is full."), FREE_SPACE));
+            found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
         } else {
             found.push(problem(
                 DISK_FAILED,
                 format!("{subject} takes no writes ({}).", disk.health),
-                "Check that it is mounted and working, or replace it, then restart the node. Lost blocks are \
-                 fetched from the other copies.",
+                "Check that it is mounted and working. A disk that is mounted again returns by itself; after a repair or a \
+                 replacement, restart the node. Lost blocks are fetched from the other copies.",
             ));
         }
     }

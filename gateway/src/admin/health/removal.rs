@@ -19,6 +19,11 @@ pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
     data_risk(facts, node).into_iter().chain(bridge_risk(facts, node)).collect()
 }
 
+/// Whether the nodes that are left could never agree on another layout.
+pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
+    facts.layout.has_role(node) && !has_majority(facts, |id| id == node || facts.is_removed(id))
+}
+
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout;
     if !layout.has_role(node) {

@@ -35,17 +35,26 @@ fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
 
 /// Whether a node is down, and shares a partition whose blocks the other nodes cannot all rebuild. A witness counts, for its spool.
 pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
+    partitions_needing(facts, id).next().is_some()
+}
+
+fn partitions_needing(facts: &Facts, id: NodeId) -> impl Iterator<Item = Partition> {
     let layout = facts.layout.read_layout();
-    let is_unreadable = |partition: Partition| {
-        let nodes = layout.nodes_of(partition).unwrap_or_default().into_iter();
+    let is_unreadable = move |partition: &Partition| {
+        let nodes = layout.nodes_of(*partition).unwrap_or_default().into_iter();
         let holders = nodes.filter(|other| is_complete(facts, *other) != Some(false));
         let shares: Vec<Share> =
-            holders.map(|other| layout.share(other, partition, StorageClass::Coded)).collect();
-        layout.has_shares(partition) && !Share::can_rebuild(&shares)
+            holders.map(|other| layout.share(other, *partition, StorageClass::Coded)).collect();
+        layout.has_shares(*partition) && !Share::can_rebuild(&shares)
     };
-    facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed)
-        && !layout.shares.is_empty()
-        && layout.partitions_of(id).into_iter().any(is_unreadable)
+    let is_down = facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed);
+    let partitions = if is_down && !layout.shares.is_empty() { layout.partitions_of(id) } else { Vec::new() };
+    partitions.into_iter().filter(is_unreadable)
+}
+
+/// The number of partitions with blocks that are lost if `nodes` never return.
+pub(crate) fn partitions_lost_without(facts: &Facts, nodes: &BTreeSet<NodeId>) -> usize {
+    nodes.iter().flat_map(|id| partitions_needing(facts, *id)).collect::<BTreeSet<_>>().len()
 }
 
 /// What partitions without enough shares mean for `data`. A backlog may be of blocks that another node has whole, so only a stuck

@@ -45,6 +45,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         lost_blocks: 0,
         shares: None,
         is_catching_up: false,
+        verify_problems: 0,
     };
     NodeFacts {
         hostname: Some(hostname),
@@ -85,6 +86,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         unavailable: Vec::new(),
         encryption: EncryptionFacts::default(),
         feeds: None,
+        gateway_machines: Vec::new(),
     }
 }
 
@@ -348,4 +350,46 @@ fn a_site_that_is_cut_off_is_not_told_to_remove_the_others() {
         advice(&facts).contains("this site's internet connection")
             && !advice(&facts).contains("gone for good")
     );
+}
+
+#[test]
+fn a_failed_verification_degrades_the_cluster() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    report(&mut facts, 1).verify_problems = 172;
+    let health = assess(&facts);
+    assert_eq!(health.status, HealthStatus::Degraded);
+    assert!(!health.summary.contains("All data") && health.advice[0].contains("172"), "{health:?}");
+}
+
+#[test]
+fn the_zone_of_the_only_gateway_cannot_fail() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    for n in 0..3 {
+        node(&mut facts, n).machine = Some(format!("m{n}"));
+    }
+    for (machines, spare_zones) in [(&["m0"][..], 0), (&["m0", "m2"], 1), (&["m0", "laptop"], 1)] {
+        facts.gateway_machines = machines.iter().map(ToString::to_string).collect();
+        let health = assess(&facts);
+        assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, spare_zones));
+        assert_eq!(health.warnings.iter().any(|text| text.contains("only gateway")), spare_zones == 0);
+    }
+}
+
+#[test]
+fn a_node_with_a_forced_layout_is_no_copy_and_is_named() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    let forced = node(&mut facts, 2);
+    (forced.connected, forced.split) = (false, Split::of(1, 1004));
+    let health = assess(&facts);
+    assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
+    assert!(health.problems[0].contains("forced into a cluster of its own"), "{health:?}");
+}
+
+#[test]
+fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });
+    let health = assess(&facts);
+    assert_eq!(health.status, HealthStatus::Degraded);
+    assert!(health.problems[0].contains("refuses this cluster's forced layout"), "{health:?}");
 }

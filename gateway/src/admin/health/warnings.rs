@@ -5,6 +5,7 @@ use super::facts::Facts;
 use super::feeds::feed_problems;
 use super::problems::connection;
 use super::routes::{list_ends, sole_bridges};
+use super::shares::is_needed;
 use super::spool::{nearly_full_spool, witness_status};
 use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
@@ -22,7 +23,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(shared_zone(newest));
     let spool = witness_status(facts).as_ref().and_then(nearly_full_spool);
     all.extend(spool.map(|problem| format!("{} {}", problem.what, problem.advice)));
-    for (id, state) in states.iter().filter(|(id, _)| !facts.is_member(**id)) {
+    for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             // The next steps say to start a machine that has just joined.
             let is_machine = facts.nodes.get(id).is_some_and(|node| node.machine.is_some());
@@ -41,6 +42,12 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
              set its rpc_public_addr, or add a bridge with `hayloft invite NAME --bridge`.",
             facts.name(*bridge),
             list_ends(facts, pairs)
+        )
+    }));
+    all.extend(facts.sole_gateway_zone().map(|zone| {
+        format!(
+            "Zone {zone} is a single point of failure: it has the only gateway, so its failure stops S3 and all alerts. Add one \
+             in another zone with `hayloft invite NAME --gateway`."
         )
     }));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
@@ -131,6 +138,14 @@ pub(crate) fn layout_warnings(
     } else if replication_factor == 2 && zones > 2 {
         all.push(format!("The layout keeps only 2 copies: writes fail while any zone is down. {}", raise(3)));
     }
+    let leaving = facts.layout.read_layout().roles.keys().filter(|id| !roles.contains_key(id));
+    all.extend(leaving.filter(|id| is_needed(facts, **id)).map(|id| {
+        format!(
+            "This layout leaves out {}, but the other nodes cannot rebuild all data without it. The change waits for it. Bring it \
+             back, and keep its disks.",
+            facts.name(*id)
+        )
+    }));
     all.extend(roles.iter().filter_map(|(id, role)| capacity_warning(facts, *id, role)));
     all
 }

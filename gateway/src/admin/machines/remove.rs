@@ -1,8 +1,9 @@
 //! RemoveMachine.
 
 use super::list::{self, FindError, Target};
-use super::{conflict, decode_base64};
-use crate::admin::health::{Facts, encryption_state, next_steps, removal_risks};
+use super::{FULL_SCOPE, conflict, decode_base64};
+use crate::admin::health::{Facts, encryption_state, next_steps, removal_ends_majority, removal_risks};
+use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
@@ -41,6 +42,7 @@ fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
 impl Admin {
     pub(in crate::admin) async fn remove_machine(
         &self,
+        holder: &Holder,
         request: RemoveMachine,
     ) -> Result<RemovedMachine, AdminError> {
         // The removal voids every entry of the machine that this gateway does not know.
@@ -54,11 +56,14 @@ impl Admin {
                 (&machine.name, keys_to_revoke(&roster, machine), self.risks(&roster, &facts, machine))
             }
         };
+        let node = if let Target::Machine(machine) = &target { machine.node } else { None };
+        let ends_majority = !keys.is_empty() && node.is_some_and(|node| removal_ends_majority(&facts, node));
         let is_enrolled = roster.member(self.announcer.id()).is_some();
         let mut removed = RemovedMachine {
             name: name.clone(),
             is_invitation: matches!(target, Target::Invitation { .. }),
-            needs_recovery_key: keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(&roster, *key)),
+            needs_recovery_key: ends_majority
+                || keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(&roster, *key)),
             keys,
             risks,
             encryption: encryption_state(&facts),
@@ -76,6 +81,9 @@ impl Admin {
             );
             return Err(conflict("RemovalUnsafe", text));
         }
+        if !removed.risks.is_empty() {
+            holder.require(FULL_SCOPE, "force a removal that can lose data")?;
+        }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
         let merged = merged.filter(|merged| removed.keys.iter().all(|key| merged.is_removed(*key)));
@@ -90,7 +98,6 @@ impl Admin {
             ));
         }
         // Staged first, because a gateway that removes its own machine can do nothing afterwards.
-        let node = if let Target::Machine(machine) = &target { machine.node } else { None };
         self.stage_removals(&facts, node).await?;
         if let Some(bytes) = signed.filter(|_| merged.is_some()) {
             self.trust().learn(&bytes)?;

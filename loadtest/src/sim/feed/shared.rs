@@ -8,6 +8,7 @@ use crate::sim::world::Front;
 use hayloft_common::env::TaskHandle;
 use hayloft_common::schema::feed::Event;
 use hayloft_common::stamp::Stamp;
+use hayloft_common::watch;
 use hayloft_gateway::domain::Bucket;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -15,7 +16,7 @@ use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 /// Before a consumer tries again after an error, or connects to another gateway.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(300);

@@ -241,7 +241,7 @@ async fn step_to_rest(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> 
     // Unless `may_skip`, the replacement itself must end without a skip. It may be queued behind a change that includes the destroyed nodes.
     if world.storage_hosts().any(is_awaited) {
         let (manager, version) = (front.layout.clone(), active.current.version);
-        let skipped = command(&front, async move { manager.skip_dead(version, false).await }).await?;
+        let skipped = command(&front, async move { manager.skip_dead(version, false, |_| 0).await }).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
         if may_skip {
             monitor.site.tally("shares: skips because of a failed write");

@@ -331,7 +331,7 @@ impl Operation {
             }
             E::PurgeBlocks => Self::new::<api::PurgedBlocks>(
                 "Blocks",
-                "Permanently delete every object version that uses one of these blocks",
+                "Permanently delete every object version that uses one of these blocks, unless one of the blocks can be read",
             )
             .query(&[NODE])
             .body::<Vec<Hash>>(),

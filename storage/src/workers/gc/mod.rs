@@ -3,7 +3,7 @@
 //! Space is reclaimed in stages. [`drop_versions`] deletes the block references of overwritten and deleted versions, and
 //! [`check_references`] those of uploads that never committed ([`reference_scan`] queues all references for that check on demand). The
 //! resync worker in [`super::repair`] then releases blocks without a live reference. Finally, [`tombstones`] removes the rows that
-//! record the deletions. [`promises`] cleans up after conditional writes, and [`drop_events`] trims change feeds.
+//! record the deletions, and `rollback` finds nodes that went back to before that. [`promises`] cleans up after conditional writes, and [`drop_events`] trims change feeds.
 //!
 //! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `clock_monitor` guards its delays
 //! against clock jumps, `replicas` decides which node acts, `version_liveness` and `kept_versions` decide whether a version is garbage,
@@ -19,5 +19,6 @@ mod queue_reader;
 pub mod reference_scan;
 mod references;
 mod replicas;
+pub(crate) mod rollback;
 pub mod tombstones;
 mod version_liveness;

@@ -9,6 +9,7 @@
 use super::drop_versions::note;
 use super::queue_reader::{Most, QueueReader, Turn};
 use super::replicas::{ask_all, members};
+use super::rollback;
 use crate::commit::Job;
 use crate::meta::Space;
 use crate::node::Node;
@@ -218,16 +219,20 @@ impl Tombstones {
             }
             due
         };
-        let removed = due.into_iter().map(|batch| async move {
-            // The layout moved on: the nodes asked are not those of now.
-            if node.control.cluster.layout().epoch != batch.epoch {
-                return 0;
+        // If the layout has moved on, the nodes that were asked are not those of now.
+        let layout = node.control.cluster.layout();
+        let current = due.into_iter().filter(|batch| batch.epoch == layout.epoch);
+        let asked: Vec<_> = current.map(|batch| self.held_by_all(node, report, batch)).collect();
+        let held: Vec<Batch> = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        let replicas = held.iter().flat_map(|batch| members(&layout, batch.partition)).collect();
+        if let Err(error) = rollback::advance(node, &replicas).await {
+            for batch in &held {
+                self.state.lock().put_off(batch.partition, node.env.now());
             }
-            match self.held_by_all(node, report, batch).await {
-                Some(batch) => self.remove(node, report, batch).await,
-                None => 0,
-            }
-        });
+            note(node, report, Some(error.into()));
+            return Ok(());
+        }
+        let removed = held.into_iter().map(|batch| self.remove(node, report, batch));
         let removed: Vec<u64> =
             stream::iter(removed.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
         report.count(removed.into_iter().sum(), 0);

@@ -1,7 +1,7 @@
 //! The "partition drop" worker: deletes rows that this node must no longer serve. There are two cases.
 //!
 //! - *Leftovers* are the rows of a partition that a layout moved away. They may predate deletions whose tombstones have since been
-//!   garbage collected. They are dropped once all current replicas are complete. If the partition is assigned to this node again, they
+//!   garbage collected. They are dropped once all current replicas are complete, and say that they lack no block. If the partition is assigned to this node again, they
 //!   are dropped first; the node then accepts writes immediately, and layout sync fills in the rest.
 //! - *Lost* partitions are those in which this node may be missing writes that it acknowledged, because its metadata was rolled back.
 //!   It could form a read quorum with another node that misses the same write. It therefore does not serve the partition until it has
@@ -17,8 +17,8 @@ use super::layout_sync;
 use crate::commit::Job;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::disks::missing_disk;
-use crate::workers::repair::pull;
 use crate::workers::repair::pull_batch::{BATCH_PARTITIONS, pull_batch};
+use crate::workers::repair::{former_members, pull};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
@@ -31,6 +31,8 @@ pub const NAME: &str = "partition drop";
 
 /// The time between checks of what has become droppable.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the replicas' answers about missing blocks are used.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
 /// Entries removed in one job, so that the writes of clients get their turn in between.
 const ENTRIES: usize = 500;
 /// Partitions dropped in one step.
@@ -43,6 +45,14 @@ pub struct PartitionDrop {
     emptied: Mutex<BTreeSet<Partition>>,
     /// The last lost partition tried in the current pass, so that those without a quorum don't hold up the rest.
     last_tried: Mutex<Option<Partition>>,
+    /// The leftovers whose replicas have lately said that they lack no block.
+    confirmed: Mutex<Option<Confirmed>>,
+}
+
+struct Confirmed {
+    epoch: u64,
+    at: Duration,
+    partitions: BTreeSet<Partition>,
 }
 
 impl Worker for PartitionDrop {
@@ -57,16 +67,15 @@ impl Worker for PartitionDrop {
             return Ok(Next::After(wait));
         }
         let (mut leftovers, lost) = (node.control.layout_store.leftovers(), node.control.layout_store.lost());
-        // Those that were given again first: they take no writes before.
-        leftovers.sort_by_key(|partition| !layout.holds(node.id, *partition));
         report.queue((leftovers.len() + lost.len()) as u64);
         if layout.is_empty() || leftovers.len() + lost.len() == 0 {
             return Ok(Next::After(POLL_INTERVAL));
         }
         let acks = node.control.membership.progress();
+        leftovers.retain(|partition| may_drop(&layout, &acks, node.id, *partition));
         let mut done = 0;
         for partition in
-            leftovers.into_iter().filter(|p| may_drop(&layout, &acks, node.id, *p)).take(PARTITIONS)
+            self.not_needed(background, &layout, leftovers, report).await.into_iter().take(PARTITIONS)
         {
             // It may have been lost before, and emptied and filled again in part: that must go too.
             self.emptied.lock().remove(&partition);
@@ -89,6 +98,40 @@ impl Worker for PartitionDrop {
 }
 
 impl PartitionDrop {
+    /// Those of `leftovers` that were assigned to this node again, or else those whose blocks no present replica lacks.
+    async fn not_needed(
+        &self,
+        background: &Background,
+        layout: &ActiveLayout,
+        leftovers: Vec<Partition>,
+        report: &Report,
+    ) -> Vec<Partition> {
+        let node = &background.node;
+        let (again, mut moved): (Vec<_>, Vec<_>) =
+            leftovers.into_iter().partition(|p| layout.holds(node.id, *p));
+        if !again.is_empty() || moved.is_empty() {
+            return again;
+        }
+        let is_current = |known: &Confirmed| {
+            known.epoch == layout.epoch && node.env.now().saturating_sub(known.at) < CONFIRMATION_LIFETIME
+        };
+        let known = self.confirmed.lock().take().filter(is_current);
+        let confirmed = if let Some(known) = known {
+            known
+        } else {
+            let partitions = former_members::complete_elsewhere(node, layout, &moved).await;
+            let kept = moved.len() - partitions.len();
+            let note = format!(
+                "keeping {kept} former partitions, because a present replica lacks blocks or is down"
+            );
+            report.notes((kept > 0).then_some(note).into_iter().collect());
+            Confirmed { epoch: layout.epoch, at: node.env.now(), partitions }
+        };
+        moved.retain(|partition| confirmed.partitions.contains(partition));
+        *self.confirmed.lock() = Some(confirmed);
+        moved
+    }
+
     /// Removes all rows of a leftover partition, once.
     async fn empty(
         &self,

@@ -4,12 +4,13 @@
 //! was on a failed disk, or its fetches keep failing. With shares, one such block leaves an object without a spare.
 
 use super::resync_progress::is_indexed;
-use crate::meta::View;
+use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
+use crate::tables::queue::Kind;
 use crate::tables::{Overlay, Tables, TablesError};
 use crate::workers::Background;
 use hayloft_common::hash::Hash;
-use hayloft_common::layout::{ActiveLayout, Share};
+use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::place_of_block;
 use hayloft_proto::message::membership::ToFetch;
 use std::cell::RefCell;
@@ -61,6 +62,22 @@ pub fn to_fetch(
     let stuck = stuck.len() as u64;
     let (blocks, secs) = left.map_or((0, None), |left| (left.blocks, left.secs));
     Ok(Some(ToFetch { blocks: blocks.max(stuck), secs, stuck: Some(stuck) }))
+}
+
+/// The partitions in which the node lacks a queued block. Blocks its thread.
+pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Partition>, TablesError> {
+    let layout = node.control.cluster.layout();
+    let (mut incomplete, mut result) = (BTreeSet::new(), Ok(()));
+    view.scan(Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, &mut |key, _| {
+        let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Step::Next };
+        let partition = layout.partition_of(&place_of_block(&block));
+        if !incomplete.contains(&partition) {
+            result =
+                lack_of(node, &layout, view, &block).map(|lack| incomplete.extend(lack.map(|_| partition)));
+        }
+        if result.is_ok() { Step::Next } else { Step::Stop }
+    })?;
+    result.map(|()| incomplete)
 }
 
 /// Why a node has less than its share of a referenced block.

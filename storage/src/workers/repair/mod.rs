@@ -9,6 +9,7 @@
 
 pub mod backlog;
 pub mod block_scan;
+pub(crate) mod former_members;
 pub mod missing_blocks;
 pub mod on_demand;
 pub mod pull;

@@ -10,6 +10,7 @@
 //! repeatedly, in batches and in partition order. Apart from the queue, it only remembers the backoffs and which entries are waiting
 //! for their grace period.
 
+use super::former_members;
 use super::pull::reading;
 use super::read_ahead::Source;
 use super::resync_order::{Ranked, holders, rank};
@@ -42,7 +43,7 @@ use hayloft_proto::flow::Direction::Download;
 use hayloft_proto::message::block::ReportBlock;
 use hayloft_proto::message::operate::BlockErrorInfo;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
@@ -86,6 +87,8 @@ struct State {
     sources: Vec<Source>,
     /// Whether the others were asked to read ahead in this pass over the queue.
     has_read_ahead: bool,
+    /// The former replicas that have lost blocks of the present page.
+    offers: BTreeMap<Hash, Vec<NodeId>>,
 }
 
 impl Worker for Resync {
@@ -228,16 +231,29 @@ impl Resync {
         // Releasing waits for syncs, fetching for the network: side by side.
         let (fetched, other) = tokio::join!(
             async {
+                let (mut offered, fetches) = self.split_offered(background, fetches).await;
                 let Ranked { tasks: ranked, lost } = rank(node, fetches, at_risk_only).await;
+                offered.extend(ranked);
                 for task in lost {
                     note(background, report, task, Err(WorkerError::NoCopyElsewhere));
                 }
-                self.fetch_all(background, stream::iter(ranked).boxed(), report).await
+                self.fetch_all(background, stream::iter(offered).boxed(), report).await
             },
             self.do_others(background, others, report)
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
         finish(node, &finished).await
+    }
+
+    /// The tasks whose blocks are lost but offered by a former replica, and the others.
+    async fn split_offered(&self, background: &Background, tasks: Vec<Task>) -> (Vec<Task>, Vec<Task>) {
+        let lost = if tasks.is_empty() { BTreeSet::new() } else { background.block_work.lost() };
+        let blocks: Vec<Hash> =
+            tasks.iter().map(|task| task.block).filter(|block| lost.contains(block)).collect();
+        let offers = former_members::offers(&background.node, &blocks).await;
+        let split = tasks.into_iter().partition(|task| offers.contains_key(&task.block));
+        self.0.lock().offers = offers;
+        split
     }
 
     async fn do_others(
@@ -334,8 +350,9 @@ impl Resync {
         let own = own_fragment(node, wanted).await?;
         let cluster = &node.control.cluster;
         let expected = permits.as_ref().map_or(DEFAULT_BLOCK_SIZE, |(slot, _)| slot.bytes());
-        let found =
-            fetch::block(cluster, wanted, Length { expected, max: MAX_STORED_BLOCK }, own, open).await;
+        let also = self.0.lock().offers.get(&wanted).cloned().unwrap_or_default();
+        let length = Length { expected, max: MAX_STORED_BLOCK };
+        let found = fetch::block_also_from(cluster, (wanted, &also), length, own, open).await;
         let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);

@@ -9,6 +9,7 @@
 
 use super::pull::{self, Source};
 use crate::node::Node;
+use crate::workers::gc::rollback;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
@@ -177,6 +178,13 @@ impl Worker for TableSync {
         let slices = chosen.into_iter().map(|(peer, round)| {
             let layout = &layout;
             async move {
+                if round.is_none()
+                    && layout.has_role(node.id)
+                    && let Err(error) = rollback::check(node, peer).await
+                {
+                    tracing::debug!(peer = %peer.short(), %error, "cannot compare collection rounds; retrying");
+                    return (peer, Err(()));
+                }
                 let round = round.unwrap_or_else(|| begin(node, layout, peer));
                 (peer, slice(background, peer, round, report).await)
             }

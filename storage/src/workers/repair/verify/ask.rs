@@ -83,6 +83,14 @@ pub(super) fn is_first(node: &Node, partition: Partition) -> bool {
     layout.current.nodes_of(partition).is_ok_and(|set| set.iter().min() == Some(&node.id))
 }
 
+/// Whether this node adds up the shares of a partition. Somebody must do that while the first node is down.
+pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
+    let cluster = &node.control.cluster;
+    let is_down = |id: &NodeId| cluster.pool().dial_error(*id).is_some();
+    let set = cluster.layout().current.nodes_of(partition).unwrap_or_default();
+    set.into_iter().filter(|id| *id == node.id || !is_down(id)).min() == Some(node.id)
+}
+
 async fn judge(
     node: &Arc<Node>,
     claim: Claim,

@@ -8,9 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Findings named in full.
 const SAMPLES: usize = 20;
-/// Lost blocks name the objects to restore, so they get more room, and other findings cannot crowd them out.
-const LOST_SAMPLES: usize = 100;
+/// Objects to restore are listed apart from the other findings, in this many bytes: about 25,000 of them.
+const MAX_LOST_BYTES: usize = 4 << 20;
 pub(super) const LOST_BLOCK: &str = "block without a good copy on any node";
+pub(super) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+const UNLISTED: &str = "block whose object does not fit in the list";
+const UNREACHABLE: &str = "replica unreachable";
 
 /// What the last verification found, and where the present one is.
 #[derive(Default)]
@@ -20,6 +23,11 @@ pub struct Verification(Mutex<State>);
 struct State {
     findings: Findings,
     cursor: Option<Cursor>,
+    /// A sample for each object that cannot be read, by the text that names the object.
+    lost: BTreeMap<String, String>,
+    lost_bytes: usize,
+    /// Those of the last round that was finished.
+    problems: u64,
 }
 
 /// Where a verification is.
@@ -38,8 +46,24 @@ pub(super) struct Cursor {
 }
 
 impl Verification {
+    /// The objects to restore are included only at the end, because a running verification is polled.
     pub fn findings(&self) -> Findings {
-        self.0.lock().findings.clone()
+        let state = self.0.lock();
+        let mut findings = state.findings.clone();
+        if !findings.running {
+            findings.samples.extend(state.lost.values().cloned());
+        }
+        findings
+    }
+
+    /// What the last finished verification found, apart from what ends when an unreachable node returns.
+    pub fn problems(&self) -> u64 {
+        self.0.lock().problems
+    }
+
+    /// Takes the result of a verification from before this process started.
+    pub(super) fn remember(&self, problems: u64) {
+        self.0.lock().problems = problems;
     }
 
     pub(super) fn begin(&self, partitions: Vec<Partition>) {
@@ -47,6 +71,7 @@ impl Verification {
         let round = state.findings.round + 1;
         let progress = (0, partitions.len() as u64 + 1);
         state.findings = Findings { round, running: true, progress, ..Findings::default() };
+        (state.lost, state.lost_bytes) = (BTreeMap::new(), 0);
         state.cursor =
             Some(Cursor { round, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
     }
@@ -57,7 +82,7 @@ impl Verification {
 
     /// Adds what a step found and goes on at `next` (none: the round is over), unless another round was begun meanwhile.
     pub(super) fn add(&self, round: u64, found: StepFindings, next: Option<Cursor>) {
-        let mut state = self.0.lock();
+        let state = &mut *self.0.lock();
         if state.findings.round != round {
             return;
         }
@@ -67,21 +92,28 @@ impl Verification {
         findings.blocks += found.blocks;
         findings.block_bytes += found.block_bytes;
         for (kind, text) in found.wrong {
-            let count = findings.wrong.entry(kind.into()).or_default();
-            *count += 1;
-            let has_room = if kind == LOST_BLOCK {
-                *count <= LOST_SAMPLES as u64
-            } else {
-                findings.samples.len() < SAMPLES
-            };
-            if has_room {
-                findings.samples.push(format!("{kind}: {text}"));
+            *findings.wrong.entry(kind.into()).or_default() += 1;
+            let sample = format!("{kind}: {text}");
+            match text.split_once(", of ").filter(|_| [LOST_BLOCK, NEEDS_ABSENT].contains(&kind)) {
+                Some((_, object)) if state.lost.contains_key(object) => {}
+                Some((_, object)) if state.lost_bytes < MAX_LOST_BYTES => {
+                    state.lost_bytes += sample.len();
+                    state.lost.insert(object.to_owned(), sample);
+                }
+                Some(_) => *findings.wrong.entry(UNLISTED.into()).or_default() += 1,
+                None if findings.samples.len() < SAMPLES => findings.samples.push(sample),
+                None => {}
             }
         }
         for (kind, count) in found.pending {
             *findings.pending.entry(kind.into()).or_default() += count;
         }
         findings.running = next.is_some();
+        if next.is_none() {
+            let lasts = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
+            state.problems =
+                findings.wrong.iter().filter(|(kind, _)| lasts(kind)).map(|(_, count)| count).sum();
+        }
         findings.progress.0 = next.as_ref().map_or(findings.progress.1, |next| next.at as u64);
         state.cursor = next.map(|next| Cursor { silent: found.silent, ..next });
     }
@@ -107,7 +139,7 @@ impl StepFindings {
 
     pub(super) fn unreachable(&mut self, peer: NodeId, partition: Partition, error: &str) {
         self.silent.insert(peer);
-        self.wrong("replica unreachable", format!("partition {} on {}: {error}", partition.0, peer.short()));
+        self.wrong(UNREACHABLE, format!("partition {} on {}: {error}", partition.0, peer.short()));
     }
 
     pub(super) fn pending(&mut self, kind: &'static str) {
@@ -120,16 +152,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_blocks_are_named_however_many_other_findings_came_first() {
-        let (verification, mut found) = (Verification::default(), StepFindings::default());
-        verification.begin(Vec::new());
-        for kind in ["missing block", LOST_BLOCK] {
-            (0..500).for_each(|n| found.wrong(kind, n.to_string()));
+    fn each_lost_object_is_named_once_and_a_cut_list_says_so() {
+        for (objects, is_cut) in [(500, false), (100_000, true)] {
+            let (verification, mut found) = (Verification::default(), StepFindings::default());
+            verification.begin(Vec::new());
+            for kind in ["missing block", LOST_BLOCK] {
+                (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
+            }
+            found.unreachable(NodeId([1; 32]), Partition(0), "down");
+            verification.add(1, found, None);
+            let findings = verification.findings();
+            let named =
+                findings.samples.iter().filter(|sample| sample.starts_with(LOST_BLOCK)).count() as u64;
+            let unlisted = findings.wrong.get(UNLISTED).copied().unwrap_or(0);
+            assert_eq!((named + unlisted / 2, unlisted > 0), (objects, is_cut));
+            assert_eq!(verification.problems(), 4 * objects);
         }
-        verification.add(1, found, None);
-        let findings = verification.findings();
-        let named = findings.samples.iter().filter(|sample| sample.starts_with(LOST_BLOCK)).count();
-        assert_eq!((named, findings.samples.len()), (LOST_SAMPLES, SAMPLES + LOST_SAMPLES));
-        assert_eq!(findings.wrong[LOST_BLOCK], 500);
     }
 }

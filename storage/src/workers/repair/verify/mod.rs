@@ -47,6 +47,7 @@ impl Worker for Verify {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let Some(cursor) = background.verification.cursor() else {
+            background.verification.remember(background.block_work.round(node, NAME).await?.faults);
             return Ok(Next::After(Duration::from_hours(1)));
         };
         let mut found = StepFindings { silent: cursor.silent.clone(), ..StepFindings::default() };
@@ -54,8 +55,8 @@ impl Worker for Verify {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
-            let checks_shares =
-                ask::is_first(node, partition) && node.control.cluster.layout().has_shares(partition);
+            let checks_shares = ask::is_first_connected(node, partition)
+                && node.control.cluster.layout().has_shares(partition);
             if checks_shares {
                 shares::check(node, &page, &mut found).await?;
             }
@@ -79,7 +80,13 @@ impl Worker for Verify {
         };
         report.progress(cursor.at as u64, cursor.partitions.len() as u64 + 1);
         report.count(found.rows, 0);
+        let is_last = next.is_none();
         background.verification.add(cursor.round, found, next);
+        if is_last {
+            // Health reports the problems until a verification passes, also after a restart.
+            let problems = background.verification.problems();
+            background.block_work.change_round(node, NAME, |round| round.faults = problems).await?;
+        }
         Ok(Next::Again)
     }
 }

@@ -3,7 +3,7 @@
 //! With whole copies, each node's check of its own copy says the same. With shares, what one node lacks says little by itself.
 
 use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
-use super::findings::{LOST_BLOCK, StepFindings};
+use super::findings::{LOST_BLOCK, NEEDS_ABSENT, StepFindings};
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
@@ -28,6 +28,24 @@ fn finding(shares: &[Share]) -> Option<&'static str> {
     }
 }
 
+/// What the members that answered hold of some blocks.
+struct Survey {
+    shares: Vec<Vec<Share>>,
+    has_all_members: bool,
+}
+
+impl Survey {
+    fn findings(&self) -> impl Iterator<Item = Option<&'static str>> {
+        self.shares.iter().map(|shares| {
+            if self.has_all_members {
+                finding(shares)
+            } else {
+                (!Share::can_rebuild(shares)).then_some(NEEDS_ABSENT)
+            }
+        })
+    }
+}
+
 /// Checks the blocks of one page of live references.
 pub(super) async fn check(
     node: &Arc<Node>,
@@ -36,34 +54,34 @@ pub(super) async fn check(
 ) -> Result<(), WorkerError> {
     let partition = page.partition;
     let references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
-    let Some(first_look) = survey(node, partition, &references, found).await? else { return Ok(()) };
+    let first_look: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
     // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second look after
     // that check is conclusive.
     let mut suspects = Vec::new();
-    for (reference, shares) in references.iter().zip(first_look) {
-        if finding(&shares).is_some() && is_wanted(node, &reference.owner, reference.version).await? {
+    for (reference, finding) in references.iter().zip(first_look) {
+        if finding.is_some() && is_wanted(node, &reference.owner, reference.version).await? {
             suspects.push(*reference);
         }
     }
-    let Some(second_look) = survey(node, partition, &suspects, found).await? else { return Ok(()) };
-    for (reference, shares) in suspects.into_iter().zip(second_look) {
-        if let Some(kind) = finding(&shares) {
+    let second_look = survey(node, partition, &suspects, found).await?;
+    for (reference, finding) in suspects.into_iter().zip(second_look.findings()) {
+        if let Some(kind) = finding {
             found.wrong(kind, describe(reference));
         }
     }
     Ok(())
 }
 
-/// For each reference, what every member holds of its block. `None` if a member does not answer, which is a finding.
+/// For each reference, what every member holds of its block. A member that does not answer is a finding.
 async fn survey(
     node: &Arc<Node>,
     partition: Partition,
     references: &[&BlockRefRow],
     found: &mut StepFindings,
-) -> Result<Option<Vec<Vec<Share>>>, WorkerError> {
-    let mut all = vec![Vec::new(); references.len()];
+) -> Result<Survey, WorkerError> {
+    let (mut all, mut has_all_members) = (vec![Vec::new(); references.len()], true);
     if references.is_empty() {
-        return Ok(Some(all));
+        return Ok(Survey { shares: all, has_all_members });
     }
     let (cluster, layout) = (&node.control.cluster, node.control.cluster.layout());
     let blocks: Vec<Hash> = references.iter().map(|reference| reference.block).collect();
@@ -76,7 +94,8 @@ async fn survey(
     let ask = HaveBlocks { blocks };
     for peer in peers {
         if is_still_down(node, peer, found) {
-            return Ok(None);
+            has_all_members = false;
+            continue;
         }
         let call = || cluster.call(peer, &ask, Body::empty(), DEADLINE);
         let answer = call_with_reconnect(call, || cluster.pool().probe(peer)).await;
@@ -89,9 +108,9 @@ async fn survey(
             Err(error) => error.to_string(),
         };
         found.unreachable(peer, partition, &error);
-        return Ok(None);
+        has_all_members = false;
     }
-    Ok(Some(all))
+    Ok(Survey { shares: all, has_all_members })
 }
 
 /// Repeats a call for a few seconds while there is no connection. After a peer's restart, calls fail at once until the pool's backoff

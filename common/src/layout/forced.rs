@@ -1,0 +1,31 @@
+//! How a forced layout is recognized (`common/docs/data-safety.md`, "Forced layouts").
+//!
+//! Agreed layouts count epochs one by one. `force-new-cluster` leaves a wide gap, which every later layout of that cluster inherits.
+
+/// The gap that release 0.3 leaves, and the unit of ours.
+const GAP: u64 = 1000;
+/// Our gap is a random multiple, so that two nodes that were both forced recognize each other's layouts.
+const MAX_GAPS: u64 = 1 << 20;
+
+/// The epoch at which a node continues alone.
+pub fn forced_epoch(epoch: u64, random: u64) -> u64 {
+    epoch.saturating_add(GAP * (1 + random % MAX_GAPS))
+}
+
+/// Whether a layout was forced between the two epochs. Half of the gap is left for changes that the forced node missed.
+pub fn is_forced_since(earlier: u64, later: u64) -> bool {
+    earlier > 0 && later.saturating_sub(earlier) >= GAP / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forced_epochs_are_far_from_agreed_ones_and_from_each_other() {
+        let [one, other] = [0, 1].map(|random| forced_epoch(7, random));
+        assert!(is_forced_since(7, one) && is_forced_since(300, one) && is_forced_since(one + 30, other));
+        assert!(!is_forced_since(7, 300) && !is_forced_since(one, 7), "agreed, or older");
+        assert!(!is_forced_since(0, one), "a new member has nothing to lose");
+    }
+}

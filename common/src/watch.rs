@@ -1,0 +1,131 @@
+//! A watch channel that wakes its receivers in a fixed order.
+//!
+//! Tokio's channel spreads waiting receivers over several lists by a random number that cannot be seeded. With more than one receiver, two
+//! runs of a simulator seed would then differ.
+
+use std::sync::Arc;
+use tokio::sync::watch::{Ref, error::RecvError};
+use tokio::sync::{Notify, watch};
+
+/// As [`tokio::sync::watch::Sender`].
+#[derive(Debug, Default)]
+pub struct Sender<T> {
+    value: watch::Sender<T>,
+    /// It is dropped after `value`, so that the receivers which it wakes find the channel closed.
+    waiters: Waiters,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Waiters(Arc<Notify>);
+
+impl Drop for Waiters {
+    fn drop(&mut self) {
+        self.0.notify_waiters();
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        Self { value: self.value.clone(), waiters: self.waiters.clone() }
+    }
+}
+
+impl<T> Sender<T> {
+    pub fn new(value: T) -> Self {
+        Self { value: watch::Sender::new(value), waiters: Waiters::default() }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the receiver never waits on tokio's channel")]
+    pub fn subscribe(&self) -> Receiver<T> {
+        Receiver { value: self.value.subscribe(), waiters: self.waiters.0.clone() }
+    }
+
+    pub fn borrow(&self) -> Ref<'_, T> {
+        self.value.borrow()
+    }
+
+    pub fn receiver_count(&self) -> usize {
+        self.value.receiver_count()
+    }
+
+    pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
+        let is_modified = self.value.send_if_modified(modify);
+        if is_modified {
+            self.waiters.0.notify_waiters();
+        }
+        is_modified
+    }
+
+    pub fn send_modify(&self, modify: impl FnOnce(&mut T)) {
+        self.value.send_modify(modify);
+        self.waiters.0.notify_waiters();
+    }
+
+    pub fn send_replace(&self, value: T) {
+        self.send_modify(|old| *old = value);
+    }
+}
+
+/// As [`tokio::sync::watch::Receiver`].
+#[derive(Debug)]
+pub struct Receiver<T> {
+    value: watch::Receiver<T>,
+    waiters: Arc<Notify>,
+}
+
+impl<T> Receiver<T> {
+    pub fn borrow(&self) -> Ref<'_, T> {
+        self.value.borrow()
+    }
+
+    pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
+        self.value.borrow_and_update()
+    }
+
+    pub fn mark_unchanged(&mut self) {
+        self.value.mark_unchanged();
+    }
+
+    /// Waits for a value that this receiver has not seen. Fails when all senders are gone.
+    pub async fn changed(&mut self) -> Result<(), RecvError> {
+        loop {
+            let woken = self.waiters.notified();
+            if !matches!(self.value.has_changed(), Ok(false)) {
+                return self.value.changed().await;
+            }
+            woken.await;
+        }
+    }
+
+    /// Waits until a value satisfies `is_wanted`, and returns the newest one.
+    pub async fn wait_for(&mut self, mut is_wanted: impl FnMut(&T) -> bool) -> Result<Ref<'_, T>, RecvError> {
+        while !is_wanted(&self.value.borrow_and_update()) {
+            self.changed().await?;
+        }
+        Ok(self.value.borrow())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::stream::{FuturesUnordered, StreamExt as _};
+
+    #[tokio::test]
+    async fn receivers_wake_in_the_order_in_which_they_waited_and_see_the_end() {
+        let sender = Sender::new(0);
+        let wait = |number| {
+            let mut receiver = sender.subscribe();
+            async move { (number, receiver.changed().await.is_ok()) }
+        };
+        let mut waiting: FuturesUnordered<_> = (0..32).map(wait).collect();
+        assert!(futures::poll!(waiting.next()).is_pending());
+        sender.send_replace(1);
+        assert_eq!(
+            waiting.collect::<Vec<_>>().await,
+            (0..32).map(|number| (number, true)).collect::<Vec<_>>()
+        );
+        let last = wait(0);
+        assert_eq!(tokio::join!(last, async { drop(sender) }).0, (0, false));
+    }
+}

@@ -1,0 +1,177 @@
+//! Accidents of operators and machines that must destroy nothing (`common/docs/data-safety.md`).
+
+use super::clients::{BUCKET, Site};
+use super::knobs::Knobs;
+use super::net::HostId;
+use super::options::Bug;
+use super::quiet::{on_a_changed_cluster, put};
+use super::world::World;
+use hayloft_common::layout::{ActiveLayout, PartitionState};
+use hayloft_storage::layout_store::LayoutStore;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const KEYS: [&str; 3] = ["a", "b", "c"];
+const GATEWAY: HostId = 3;
+const MINUTE: Duration = Duration::from_mins(1);
+
+/// Runs `test` on three nodes that hold [`KEYS`].
+fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(Site) -> F) -> T {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions, knobs.workers.tombstone_delay) =
+            (None, false, Duration::from_secs(1));
+    };
+    on_a_changed_cluster((bug, &[Duration::ZERO], true), change, |site| async move {
+        for key in KEYS {
+            put(&site, 0, key, 100, None, Duration::ZERO).await.unwrap();
+        }
+        sleep(MINUTE).await;
+        test(site).await
+    })
+}
+
+async fn readable(site: &Site) -> usize {
+    let gateway = site.world.front(0).unwrap().gateway;
+    let bucket = gateway.control.resolve(BUCKET).await.unwrap();
+    let mut count = 0;
+    for key in KEYS {
+        count += usize::from(gateway.objects.head(&bucket, key, None).await.is_ok());
+    }
+    count
+}
+
+async fn restart(world: &World, host: HostId) {
+    world.crash(host, true, 0);
+    world.start(host);
+    sleep(MINUTE).await;
+}
+
+/// Stops a node, runs `force-new-cluster` on it, and starts it.
+async fn force(world: &World, host: HostId) {
+    let cluster = world.membership(GATEWAY).unwrap().cluster().clone();
+    let layout = cluster.layout();
+    world.crash(host, true, 0);
+    let empty = ActiveLayout::empty(layout.current.parameters, layout.current.bits);
+    let engine = Arc::new(world.metadata(host).open().unwrap());
+    LayoutStore::open(cluster.env().clone(), engine, world.id(host), empty)
+        .unwrap()
+        .go_on_alone()
+        .await
+        .unwrap();
+    world.metadata(host).crash(0);
+    world.start(host);
+    sleep(5 * MINUTE).await;
+}
+
+fn keeps_all_partitions(world: &World, host: HostId) -> bool {
+    let control = world.node(host).unwrap().control.clone();
+    control.layout_store.holdings().all_in(PartitionState::Member).len()
+        == control.cluster.layout().current.partitions()
+}
+
+fn nodes_in_layout_of(world: &World, host: HostId) -> usize {
+    world.membership(host).unwrap().cluster().layout().storage_nodes().len()
+}
+
+#[test]
+fn a_forced_layout_at_one_host_leaves_the_healthy_nodes_and_their_gateway_alone() {
+    // The gateway is nearest to node 0, and hears it first after a restart.
+    for forced in [0, 2] {
+        with_objects(None, |site| async move {
+            let world = &site.world;
+            force(world, forced).await;
+            restart(world, GATEWAY).await;
+            assert_eq!(nodes_in_layout_of(world, GATEWAY), 3);
+            assert!(world.storage_hosts().all(|host| keeps_all_partitions(world, host)));
+            world.crash(forced, true, 0);
+            assert_eq!(readable(&site).await, KEYS.len());
+        });
+    }
+}
+
+#[test]
+fn a_forced_survivor_serves_and_the_abandoned_nodes_keep_their_data() {
+    with_objects(None, |site| async move {
+        let world = &site.world;
+        world.crash(1, true, 0);
+        world.crash(2, true, 0);
+        force(world, 0).await;
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), readable(&site).await), (1, KEYS.len()));
+        restart(world, 1).await;
+        restart(world, GATEWAY).await;
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), readable(&site).await), (1, KEYS.len()));
+        assert!(keeps_all_partitions(world, 1));
+    });
+}
+
+#[test]
+fn nodes_that_follow_any_forced_layout_drop_their_partitions() {
+    with_objects(Some(Bug::FollowsForcedLayout), |site| async move {
+        force(&site.world, 2).await;
+        assert!(!keeps_all_partitions(&site.world, 0));
+    });
+}
+
+/// How many deleted objects are readable after node 1 was rolled back to before their deletion.
+fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
+    with_objects(bug, |site| async move {
+        let world = &site.world;
+        world.crash(1, true, 0);
+        let snapshot = world.metadata(1).copy();
+        restart(world, 1).await;
+        let gateway = world.front(0).unwrap().gateway;
+        let bucket = gateway.control.resolve(BUCKET).await.unwrap();
+        for key in KEYS {
+            gateway.objects.delete(&bucket, key).await.unwrap();
+        }
+        sleep(20 * MINUTE).await;
+        let stopped: &[HostId] = if peers_restart { &[1, 0, 2, GATEWAY] } else { &[1] };
+        for host in stopped {
+            world.crash(*host, true, 0);
+        }
+        world.set_metadata(1, snapshot);
+        for host in stopped {
+            world.start(*host);
+        }
+        sleep(10 * MINUTE).await;
+        assert!(keeps_all_partitions(world, 1), "it serves again");
+        world.crash(2, true, 0);
+        readable(&site).await
+    })
+}
+
+#[test]
+fn a_rolled_back_node_does_not_bring_deleted_objects_back() {
+    // Peers that have restarted remember no incarnations.
+    for peers_restart in [false, true] {
+        assert_eq!(resurrected_by_a_rollback(None, peers_restart), 0);
+    }
+    assert_eq!(resurrected_by_a_rollback(Some(Bug::NoCollectionRounds), true), KEYS.len());
+}
+
+/// Whether any member confirms a future time while node 2 is down, and the clocks of node 1 and the gateway are ahead.
+fn confirms_the_future(bug: Option<Bug>) -> bool {
+    const AHEAD: i64 = 400 * 86_400_000_000;
+    with_objects(bug, |site| async move {
+        let world = &site.world;
+        world.hosts().for_each(|host| world.crash(host, true, 0));
+        for host in [1, GATEWAY] {
+            world.set_clock(host, AHEAD);
+            restart(world, host).await;
+        }
+        let confirmed = |host| world.membership(host).unwrap().confirmed_time_ms();
+        let alone = [1, GATEWAY].map(confirmed);
+        restart(world, 0).await;
+        world.set_clock(GATEWAY, 2 * AHEAD);
+        let (now_ms, with_majority) = (world.earliest_clock() / 1000, [0, 1, GATEWAY].map(confirmed));
+        assert!(with_majority.iter().all(|time| *time > Some(now_ms - 2000)), "{with_majority:?}");
+        alone.into_iter().chain(with_majority).any(|time| time > Some(now_ms))
+    })
+}
+
+#[test]
+fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() {
+    assert!(!confirms_the_future(None));
+    assert!(confirms_the_future(Some(Bug::HeardClocksDecide)));
+}

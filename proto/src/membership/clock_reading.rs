@@ -1,0 +1,19 @@
+//! A peer's wall clock, as its last gossip reply reported it.
+
+use hayloft_common::env::Env;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reading {
+    pub(super) ahead_ms: i64,
+    /// Its time when our monotonic clock was at zero. Unlike `ahead_ms`, this stays true if our wall clock jumps.
+    pub(super) origin_ms: u64,
+}
+
+impl Reading {
+    pub(super) fn new(env: &Env, wall_ms: u64) -> Self {
+        Self {
+            ahead_ms: wall_ms.cast_signed().saturating_sub(env.wall_millis().cast_signed()),
+            origin_ms: wall_ms.saturating_sub(env.now().as_millis() as u64),
+        }
+    }
+}

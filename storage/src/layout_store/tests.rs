@@ -1,0 +1,127 @@
+//! The layout store over an engine in memory.
+
+use super::*;
+use crate::meta::memory::MemoryDisk;
+use hayloft_common::layout::Layout;
+use hayloft_proto::cluster::LayoutStore as _;
+
+const PARAMETERS: Parameters =
+    Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
+const ME: NodeId = NodeId([1; 32]);
+const OTHER: NodeId = NodeId([2; 32]);
+const P: Partition = Partition(0);
+
+fn empty() -> ActiveLayout {
+    ActiveLayout::empty(PARAMETERS, 0)
+}
+
+fn on(before: &ActiveLayout, holder: NodeId) -> ActiveLayout {
+    let role = Role { zone: "z".into(), capacity: 1 << 30, tags: vec![], witness: false };
+    let next: Layout = compute(Some(before.newest()), &[(holder, role)].into(), &PARAMETERS, 0).unwrap().0;
+    before.apply(next).unwrap()
+}
+
+fn open(engine: &Arc<dyn Engine>) -> LayoutStore {
+    LayoutStore::open(Env::real(), engine.clone(), ME, empty()).unwrap()
+}
+
+fn engine() -> Arc<dyn Engine> {
+    Arc::new(MemoryDisk::new().open().unwrap())
+}
+
+/// A store whose node took part in agreeing on the first layout.
+async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
+    let (store, first) = (open(engine), on(&empty(), ME));
+    store.accept(Ballot::ZERO.next(1), &first).await.unwrap();
+    store.keep(&first).await.unwrap();
+    (store, first)
+}
+
+#[tokio::test]
+async fn a_node_goes_on_alone_whatever_the_others_do() {
+    let engine = engine();
+    let (store, first) = started(&engine).await;
+    let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
+    let roles = [(ME, role("a")), (OTHER, role("b"))].into();
+    let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
+    let moving = first.apply(both).unwrap();
+    store.keep(&moving).await.unwrap();
+    let version = store.go_on_alone().await.unwrap();
+    let (layout, _) = open(&engine).kept().await;
+    assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
+    assert_eq!(layout.storage_nodes(), [ME]);
+    assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
+    assert_eq!(open(&engine).synced(), version);
+    let stranger = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
+    assert!(matches!(stranger.go_on_alone().await, Err(AloneError::NoRole)));
+}
+
+#[tokio::test]
+async fn states_follow_the_layout_and_outlive_a_restart() {
+    let engine = engine();
+    let (store, first) = started(&engine).await;
+    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
+    let moving = on(&first, OTHER);
+    let moved = moving.next_phase().unwrap().next_phase().unwrap();
+    store.keep(&moving).await.unwrap();
+    assert_eq!(store.state(P), PartitionState::Member);
+    store.keep(&moved).await.unwrap();
+    let store = open(&engine);
+    assert_eq!((store.kept().await.0, store.leftovers()), (moved.clone(), vec![P]));
+    store.keep(&on(&moved, ME)).await.unwrap();
+    assert_eq!(store.state(P), PartitionState::Leftover);
+    assert!(matches!(store.set_synced(3).await, Err(SyncedError::NotSynced(_))));
+    store.dropped(P).await.unwrap();
+    store.set_synced(3).await.unwrap();
+    let store = open(&engine);
+    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 3));
+}
+
+#[tokio::test]
+async fn a_node_that_lost_its_metadata_does_not_take_itself_for_complete() {
+    let (store, first) = (open(&engine()), on(&empty(), ME));
+    store.keep(&first).await.unwrap();
+    assert_eq!((store.state(P), store.synced(), store.lost()), (PartitionState::Lost, 0, vec![P]));
+    store.dropped(P).await.unwrap();
+    assert_eq!(store.state(P), PartitionState::Lost);
+    store.refilled(P).await.unwrap();
+    store.set_synced(1).await.unwrap();
+    assert_eq!(store.state(P), PartitionState::Member);
+}
+
+#[tokio::test]
+async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() {
+    let engine = engine();
+    assert_eq!(next_incarnation(&*engine).unwrap(), 1);
+    let (store, _) = started(&engine).await;
+    store.outlive(8).await.unwrap();
+    let store = open(&engine);
+    assert_eq!((store.state(P), store.synced()), (PartitionState::Lost, 0));
+    assert_eq!(next_incarnation(&*engine).unwrap(), 9);
+}
+
+#[tokio::test]
+async fn what_was_kept_before_states_were_is_complete() {
+    let engine = engine();
+    let first = on(&empty(), ME);
+    let mut batch = Batch::new();
+    batch.put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));
+    engine.commit(batch, true).unwrap();
+    let store = open(&engine);
+    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
+}
+
+#[tokio::test]
+async fn a_node_notices_a_round_that_it_has_forgotten_and_then_skips_past_it() {
+    let engine = engine();
+    let (store, _) = started(&engine).await;
+    assert!(store.merge_rounds(&[(OTHER, 4)].into(), true).await.unwrap());
+    let store = open(&engine);
+    let known = store.rounds([ME, OTHER]).await;
+    assert_eq!(known, [(ME, 1), (OTHER, 4)].into());
+    assert!(store.merge_rounds(&known, false).await.unwrap());
+    assert!(!store.merge_rounds(&[(ME, 2)].into(), false).await.unwrap());
+    assert!(!store.merge_rounds(&BTreeMap::new(), true).await.unwrap(), "advancing does not hide it");
+    store.outlive(2).await.unwrap();
+    assert!(open(&engine).merge_rounds(&[(ME, 90)].into(), false).await.unwrap());
+}

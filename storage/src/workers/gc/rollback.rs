@@ -1,0 +1,63 @@
+//! Detects a node whose disks were rolled back to before a collection of tombstones (`common/docs/data-safety.md`, "Rolled-back nodes").
+//!
+//! Such a node has rows whose deletion nobody remembers. Before tombstones are removed, each replica therefore advances a counter, its
+//! *collection round*, and the others record it. A node that is behind their record refills its metadata.
+
+use crate::node::Node;
+use futures::future::try_join_all;
+use hayloft_common::id::NodeId;
+use hayloft_common::planted::PlantedBug;
+use hayloft_common::times::CALL_DEADLINE;
+use hayloft_proto::body::Body;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::sync::ExchangeRounds;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
+pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<(), RpcError> {
+    let layout = node.control.cluster.layout();
+    let members = told.iter().filter(|(id, _)| **id == node.id || layout.has_role(**id));
+    let told = members.map(|(id, round)| (*id, *round)).collect();
+    if node.control.layout_store.merge_rounds(&told, advance).await? {
+        return Ok(());
+    }
+    node.control.membership.note_rollback();
+    Err(RpcError::remote(RemoteCode::NotReady, "the node's metadata was rolled back, and must be refilled"))
+}
+
+async fn exchange(
+    node: &Node,
+    peer: NodeId,
+    about: &BTreeSet<NodeId>,
+    advance: bool,
+) -> Result<(), RpcError> {
+    let rounds = node.control.layout_store.rounds(about.iter().copied()).await;
+    match node
+        .control
+        .cluster
+        .call(peer, &ExchangeRounds { rounds, advance }, Body::empty(), CALL_DEADLINE)
+        .await
+    {
+        Ok((told, _)) => merge(node, &told, false).await,
+        // Release 0.3 keeps no rounds.
+        Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Fails if this node or `peer` was rolled back. That node then knows it, and no longer offers its rows.
+pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
+    exchange(node, peer, &[node.id, peer].into(), false).await
+}
+
+/// Begins a new round on each of `replicas`, and records it on all of them.
+pub(super) async fn advance(node: &Node, replicas: &BTreeSet<NodeId>) -> Result<(), RpcError> {
+    let others = || replicas.iter().filter(|id| **id != node.id);
+    if others().next().is_none() || node.control.planted.has(PlantedBug::NoCollectionRounds) {
+        return Ok(());
+    }
+    try_join_all(others().map(|peer| exchange(node, *peer, replicas, true))).await?;
+    // After the replies, so that a rolled-back collector cannot advance to the round that the others know.
+    merge(node, &BTreeMap::new(), true).await?;
+    try_join_all(others().map(|peer| exchange(node, *peer, replicas, false))).await.map(drop)
+}

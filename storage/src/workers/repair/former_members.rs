@@ -1,0 +1,71 @@
+//! Blocks that only a former replica still has (`common/docs/data-safety.md`, "Former replicas").
+//!
+//! A node keeps a partition that has moved away while a present replica lacks blocks of it. A replica that has lost a block asks the other
+//! nodes for it.
+
+use super::resync_order::holders;
+use crate::node::Node;
+use futures::future::join_all;
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{ActiveLayout, Partition, Share};
+use hayloft_proto::body::Body;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::sync::{HaveBlocks, ReadIncomplete};
+use hayloft_proto::roster::MemberRole;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const DEADLINE: Duration = Duration::from_secs(10);
+
+/// Those of `partitions` whose present replicas all answer that they lack no block.
+pub(crate) async fn complete_elsewhere(
+    node: &Node,
+    layout: &ActiveLayout,
+    partitions: &[Partition],
+) -> BTreeSet<Partition> {
+    let replicas = |partition: &Partition| layout.current.nodes_of(*partition).unwrap_or_default();
+    let ask = async |replica: NodeId| {
+        let cluster = &node.control.cluster;
+        match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
+            Ok((incomplete, _)) => Some((replica, incomplete)),
+            // Release 0.3 tells only that it has finished the move.
+            Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Some((replica, BTreeSet::new())),
+            Err(_) => None,
+        }
+    };
+    let asked: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
+    let answers: BTreeMap<_, _> = join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let is_complete = |partition: &Partition| {
+        let has_all =
+            |replica: &NodeId| answers.get(replica).is_some_and(|lacking| !lacking.contains(partition));
+        replicas(partition).iter().all(has_all)
+    };
+    partitions.iter().copied().filter(is_complete).collect()
+}
+
+/// For each of the lost `blocks` that a node outside its replica set has something of, those nodes.
+pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<NodeId>> {
+    let cluster = &node.control.cluster;
+    let ask = async |peer: NodeId| {
+        let is_outside = |block: &Hash| !holders(node, block).contains(&peer);
+        let request = HaveBlocks { blocks: blocks.iter().copied().filter(is_outside).collect() };
+        if request.blocks.is_empty() {
+            return Vec::new();
+        }
+        let answer = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
+        let shares = answer.map(|(reply, _)| reply.shares()).unwrap_or_default();
+        let held = request.blocks.into_iter().zip(shares).filter(|(_, share)| *share != Share::Nothing);
+        held.map(|(block, _)| (block, peer)).collect()
+    };
+    let may_store = |peer: &NodeId| {
+        *peer != node.id
+            && !matches!(cluster.pool().trust().role_of(*peer), Err(_) | Ok(Some(MemberRole::Bridge)))
+    };
+    let peers = node.control.membership.peers().into_iter().map(|peer| peer.id).filter(may_store);
+    let mut offers = BTreeMap::<Hash, Vec<NodeId>>::new();
+    for (block, peer) in join_all(peers.map(ask)).await.into_iter().flatten() {
+        offers.entry(block).or_default().push(peer);
+    }
+    offers
+}
