@@ -1,50 +1,36 @@
-# One site of a cluster: a storage node, and a gateway beside it. Leave out the service that a machine does not need.
-# Not run in the project's tests: see README.md of this directory.
-#
-# Host networking, as peers must reach the node under the address that it announces (rpc_public_addr).
+# One machine of a cluster. Put the variables into a file `.env` beside this one: see README.md of this directory.
 services:
-  storage:
+  hayloft:
     image: hayloft
-    build: &build
+    build:
       context: ../..
       dockerfile: deploy/compose/Containerfile
-    command: [hayloft-storage, --config, /etc/hayloft/storage.toml]
-    network_mode: host
     restart: unless-stopped
     read_only: true
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    # It finishes the calls that run, then closes the metadata engine.
-    stop_grace_period: 60s
-    ulimits: &ulimits
+    # Running requests finish, and then the node closes its metadata engine.
+    stop_grace_period: 90s
+    ulimits:
       nofile: 65536
-    environment: &environment
-      HAYLOFT_BANDWIDTH_FILE: /var/lib/hayloft-bandwidth/bandwidth.toml
+    ports:
+      - "3900:3900" # S3
+      - "3901:3901" # other members
+      - "127.0.0.1:3909:3909" # the console
+    environment:
+      HAYLOFT_NAME: ${HAYLOFT_NAME:-home}
+      HAYLOFT_ACCESS_KEY: ${HAYLOFT_ACCESS_KEY:-}
+      HAYLOFT_SECRET_KEY: ${HAYLOFT_SECRET_KEY:-}
+      HAYLOFT_BUCKETS: ${HAYLOFT_BUCKETS:-}
+      HAYLOFT_PUBLIC_ADDRESS: ${HAYLOFT_PUBLIC_ADDRESS:-}
+      HAYLOFT_JOIN_TOKEN: ${HAYLOFT_JOIN_TOKEN:-}
+      HAYLOFT_CAPACITY: ${HAYLOFT_CAPACITY:-}
     volumes:
-      - ./etc/storage.toml:/etc/hayloft/storage.toml:ro
-      - ./etc/rpc_secret:/etc/hayloft/rpc_secret:ro
-      - ./data:/var/lib/hayloft
-      - ./bandwidth:/var/lib/hayloft-bandwidth
-    healthcheck: &healthcheck
-      test: [CMD, hayloft, health, --admin-url, "http://127.0.0.1:3905"]
-      interval: 30s
-      timeout: 5s
-  gateway:
-    image: hayloft
-    build: *build
-    command: [hayloft-gateway, --config, /etc/hayloft/gateway.toml]
-    network_mode: host
-    restart: unless-stopped
-    read_only: true
-    cap_drop: [ALL]
-    security_opt: ["no-new-privileges:true"]
-    # It lets the requests that run finish.
-    stop_grace_period: 60s
-    ulimits: *ulimits
-    environment: *environment
-    volumes:
-      - ./etc:/etc/hayloft:ro
-      - ./bandwidth:/var/lib/hayloft-bandwidth
+      - data:/data
     healthcheck:
-      <<: *healthcheck
       test: [CMD, hayloft, health]
+      interval: 10s
+      timeout: 5s
+
+volumes:
+  data:

@@ -1,14 +1,14 @@
-# A storage node on each of three machines, which have a host volume `hayloft`, and a gateway beside each. The variable
-# `nomad/jobs/hayloft` holds rpc_secret and admin_token (64 hexadecimal digits each). Then, once:
-#   hayloft layout init --nodes 3 --capacity 100G
-# The image runs as user 10001, so the volume's directory must belong to it on each machine: chown 10001:10001 DIRECTORY
+# An encrypted cluster: `hayloft server` on each of three machines, which have an empty host volume `hayloft` that user 10001 can write.
+# The variable `nomad/jobs/hayloft` holds admin_token (64 hexadecimal digits). Members send it to each other in plain HTTP while they join, so
+# run them on a private network. Afterwards, save the recovery key of the first member: see deploy/docs/containers.md.
+# A job that was started with a shared secret continues with shared-secret.nomad.hcl.
 variable "image" {
   type    = string
   default = "hayloft:0.4.0"
 }
 
-# host:port of the storage nodes.
-variable "nodes" {
+# The IP addresses of the machines, as Nomad knows them. The first creates the cluster.
+variable "members" {
   type = list(string)
 }
 
@@ -16,18 +16,23 @@ job "hayloft" {
   type = "service"
 
   group "site" {
-    count = length(var.nodes)
+    count = length(var.members)
 
     constraint {
       distinct_hosts = true
+    }
+
+    constraint {
+      attribute = "${attr.unique.network.ip-address}"
+      operator  = "set_contains_any"
+      value     = join(",", var.members)
     }
 
     network {
       mode = "host"
       port "rpc" { static = 3901 }
       port "s3" { static = 3900 }
-      port "gateway_admin" { static = 3903 }
-      port "storage_admin" { static = 3905 }
+      port "admin" { static = 3903 }
     }
 
     volume "data" {
@@ -35,88 +40,38 @@ job "hayloft" {
       source = "hayloft"
     }
 
-    task "storage" {
-      driver       = "docker"
-      kill_timeout = "60s"
-
-      config {
-        image        = var.image
-        network_mode = "host"
-        command      = "hayloft"
-        args         = ["storage"]
-      }
-
-      # Nomad kills a task that exceeds its memory, 300 MB by default. Raise this together with meta_cache_size.
-      resources {
-        cpu    = 500
-        memory = 512
-      }
-
-      volume_mount {
-        volume      = "data"
-        destination = "/var/lib/hayloft"
-      }
-
-      env {
-        HAYLOFT_METADATA_DIR    = "/var/lib/hayloft/meta"
-        HAYLOFT_DATA_DIR        = "/var/lib/hayloft/data"
-        HAYLOFT_RPC_PUBLIC_ADDR = "${attr.unique.network.ip-address}:3901"
-        HAYLOFT_BOOTSTRAP_PEERS = join(",", var.nodes)
-        # Health is asked for from outside; the port tells nothing else.
-        HAYLOFT_ADMIN_API_BIND_ADDR = "[::]:3905"
-      }
-
-      template {
-        destination = "secrets/env"
-        env         = true
-        data        = "HAYLOFT_RPC_SECRET={{ with nomadVar \"nomad/jobs/hayloft\" }}{{ .rpc_secret }}{{ end }}"
-      }
-
-      service {
-        provider = "nomad"
-        name     = "hayloft-storage"
-        port     = "storage_admin"
-
-        check {
-          type     = "http"
-          path     = "/health"
-          interval = "30s"
-          timeout  = "5s"
-        }
-      }
-    }
-
-    task "gateway" {
+    task "server" {
       driver       = "docker"
       kill_timeout = "90s"
 
       config {
-        image        = var.image
-        network_mode = "host"
-        command      = "hayloft"
-        args         = ["gateway"]
+        image           = var.image
+        network_mode    = "host"
+        readonly_rootfs = true
+        args            = ["server", "/data"]
       }
 
-      # Covers the default block buffers (128 MiB) and the 10,000 K2V polls that may wait (300 MB).
+      # Nomad kills a task that exceeds its memory. This covers the node's cache, the gateway's block buffers and 10,000 K2V polls.
       resources {
-        cpu    = 500
-        memory = 1024
+        cpu    = 1000
+        memory = 1536
+      }
+
+      volume_mount {
+        volume      = "data"
+        destination = "/data"
       }
 
       env {
-        HAYLOFT_STORAGE_PEERS       = join(",", var.nodes)
+        HAYLOFT_PUBLIC_ADDRESS      = "${attr.unique.network.ip-address}"
+        HAYLOFT_MEMBERS             = join(",", var.members)
         HAYLOFT_ADMIN_API_BIND_ADDR = "[::]:3903"
       }
 
       template {
         destination = "secrets/env"
         env         = true
-        data        = <<-EOF
-          {{ with nomadVar "nomad/jobs/hayloft" }}
-          HAYLOFT_RPC_SECRET={{ .rpc_secret }}
-          HAYLOFT_ADMIN_TOKEN={{ .admin_token }}
-          {{ end }}
-        EOF
+        data        = "HAYLOFT_ADMIN_TOKEN={{ with nomadVar \"nomad/jobs/hayloft\" }}{{ .admin_token }}{{ end }}"
       }
 
       service {

@@ -28,7 +28,8 @@ SETTINGS: list[list[str]] = [
     ["--set-string", "storage.environment.HAYLOFT_DATA_PREALLOCATE=always"],
 ]
 # Nomad's default is 300 MB, which a gateway's waiting K2V polls alone can fill.
-MIN_NOMAD_MEMORY = {"storage": 512, "gateway": 1024}
+MIN_NOMAD_MEMORY = {"storage": 512, "gateway": 1024, "server": 1536}
+SHARED_SECRET = ["--set", "membership=secret"]
 
 
 def helm(*arguments: str) -> str:
@@ -59,13 +60,29 @@ def check_objects(objects: list[Object]) -> None:
         assert pod["spec"]["containers"][0]["resources"]["requests"]["memory"]
 
 
+def check_server(*settings: str) -> None:
+    """A new release gets one `hayloft server` for each node, and no shared secret."""
+    objects = render(*settings)
+    for o in objects:
+        kubernetes_validate.validate(o, KUBERNETES, strict=True)
+    servers = only(objects, "StatefulSet")["spec"]
+    (container,) = servers["template"]["spec"]["containers"]
+    variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+    addresses = [
+        variables["HAYLOFT_PUBLIC_ADDRESS"].replace("$(POD)", f"hay-server-{n}") for n in range(servers["replicas"])
+    ]
+    assert variables["HAYLOFT_MEMBERS"] == ",".join(addresses), variables
+    assert container["command"][:2] == ["hayloft", "server"] and "rpc_secret" not in str(objects)
+    assert container["readinessProbe"]["tcpSocket"] == {"port": "s3"}
+
+
 def check_upgrades() -> None:
     """Kubernetes refuses to change a Job's pod template, so the name must change exactly when the template does."""
-    installed = only(render(), "Job")
+    installed = only(render(*SHARED_SECRET), "Job")
     for setting in ("image=hayloft:next", "storage.nodes=4", "existingSecret=mine", "gateway.replicas=3"):
         job = only(render("--is-upgrade", "--set", setting), "Job")
         assert (job["metadata"]["name"] == installed["metadata"]["name"]) == (job["spec"] == installed["spec"]), setting
-    assert len(only(render(release="h" * 53), "Job")["metadata"]["name"]) <= 63
+    assert len(only(render(*SHARED_SECRET, release="h" * 53), "Job")["metadata"]["name"]) <= 63
 
 
 def blocks(parent: Object, kind: str) -> dict[str, Object]:
@@ -73,20 +90,19 @@ def blocks(parent: Object, kind: str) -> dict[str, Object]:
     return {label.strip('"'): body for block in parent[kind] for label, body in block.items()}
 
 
-def check_job(job: pathlib.Path) -> None:
+def check_job(job: pathlib.Path, task_with_s3: str, variable: str) -> None:
     tasks = blocks(blocks(blocks(hcl2.loads(job.read_text()), "job")["hayloft"], "group")["site"], "task")
     for name, task in tasks.items():
         (resources,) = task["resources"]
         assert resources["memory"] >= MIN_NOMAD_MEMORY[name] and resources["cpu"] > 100, (name, resources)
-    checks = [check for service in tasks["gateway"]["service"] for check in service["check"]]
+    checks = [check for service in tasks[task_with_s3]["service"] for check in service["check"]]
     assert [check["type"].strip('"') for check in checks] == ["tcp"], checks
     if not shutil.which("nomad"):
         print("nomad is not installed: the job's syntax, resources and checks are right, but Nomad has not validated it")
         return
-    nodes = 'nodes=["a.example.org:3901", "b.example.org:3901", "c.example.org:3901"]'
     # Where it finds no agent, it validates by itself.
     with tempfile.TemporaryDirectory() as empty:
-        subprocess.run(["nomad", "job", "validate", f"-address=unix://{empty}/agent", "-var", nodes, job], check=True)
+        subprocess.run(["nomad", "job", "validate", f"-address=unix://{empty}/agent", "-var", variable, job], check=True)
 
 
 def main() -> None:
@@ -94,11 +110,15 @@ def main() -> None:
         sys.exit("helm is not on PATH: install it, or run `deploy/scripts/test.sh charts`, which gets it from conda-forge")
     print(helm("lint", "--strict", CHART))
     for settings in SETTINGS:
-        objects = render(*settings)
+        objects = render("--is-upgrade", *settings)
         check_objects(objects)
         print(f"{len(objects)} objects are right with {settings}")
     check_upgrades()
-    check_job(DEPLOY / "nomad/hayloft.nomad.hcl")
+    check_objects(render("--set", "existingSecret=mine"))
+    check_server()
+    check_server("--is-upgrade", "--set", "membership=roster,storage.nodes=5,server.existingSecret=mine")
+    check_job(DEPLOY / "nomad/hayloft.nomad.hcl", "server", 'members=["192.0.2.1", "192.0.2.2", "192.0.2.3"]')
+    check_job(DEPLOY / "nomad/shared-secret.nomad.hcl", "gateway", 'nodes=["a.example.org:3901", "b.example.org:3901"]')
 
 
 if __name__ == "__main__":

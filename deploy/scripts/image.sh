@@ -2,19 +2,48 @@
 # Lays out the files of a container image: the program, the few libraries that it needs, and a user. No shell, no package.
 #
 #   deploy/scripts/image.sh PROGRAM DIRECTORY
+#
+# A program for another architecture gets the libraries of Debian's cross compiler.
 set -euo pipefail
 program=$1
 image=$2
 mkdir -p "$image"/usr/bin "$image"/etc/hayloft "$image"/etc/ssl/certs "$image"/run/secrets
 install -d -m 700 "$image/var/lib/hayloft"
-install -d -m 1777 "$image/tmp"
+# A new volume takes the mode of /data, so that any user can write to it.
+install -d -m 1777 "$image/tmp" "$image/data"
 install -m 755 "$program" "$image/usr/bin/hayloft"
-ln -s hayloft "$image/usr/bin/hayloft-storage"
-ln -s hayloft "$image/usr/bin/hayloft-gateway"
-# `ldd` prints the path of each library that is a file.
-for library in $(ldd "$program" | grep -o '/[^ ]*'); do
-    install -D -m 755 "$(readlink -f "$library")" "$image$library"
+for name in hayloft-storage hayloft-gateway mc; do
+    ln -s hayloft "$image/usr/bin/$name"
 done
+
+loader=$(readelf --program-headers "$program" | sed -n 's/.*interpreter: \(.*\)]$/\1/p')
+case $loader in
+*aarch64*) triple=aarch64-linux-gnu ;;
+*) triple=x86_64-linux-gnu ;;
+esac
+# Copies the library named $1 to the path $2, and then what it needs.
+add_library() {
+    local directory
+    [ ! -e "$image$2" ] || return 0
+    for directory in "/usr/$triple/lib" "/usr/lib/$triple" /usr/lib64; do
+        if [ -e "$directory/$1" ]; then
+            install -D -m 755 "$(readlink -f "$directory/$1")" "$image$2"
+            add_needed "$image$2"
+            return
+        fi
+    done
+    echo "cannot find the library $1 for $triple" >&2
+    exit 1
+}
+add_needed() {
+    local name
+    for name in $(readelf --dynamic "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)]$/\1/p'); do
+        [ "$name" = "${loader##*/}" ] || add_library "$name" "/lib/$triple/$name"
+    done
+}
+add_library "${loader##*/}" "$loader"
+add_needed "$program"
+
 echo 'hayloft:x:10001:10001:Hayloft:/var/lib/hayloft:/nonexistent' >"$image/etc/passwd"
 echo 'hayloft:x:10001:' >"$image/etc/group"
 echo 'hosts: files dns' >"$image/etc/nsswitch.conf"

@@ -8,7 +8,7 @@
 #   deploy/scripts/test.sh clients    only the real clients (further arguments go to pytest)
 #   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
 #   deploy/scripts/test.sh simulator  more seeds of the simulator, which `all` leaves out, as it does the following
-#   deploy/scripts/test.sh packages   builds the Debian package, installs it on this machine, uses and removes it
+#   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and runs the image; needs root, podman and runc
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
 #   deploy/scripts/test.sh processes  a minute of faults on real processes
@@ -36,6 +36,12 @@ step() { printf '\n== %s (%(%H:%M:%S)T)\n' "$1" -1; }
 build() {
     step "build, lints, documentation"
     cargo build "${cargo_options[@]}" --bins --tests
+}
+
+# The tests' build has the feature `testing` and lacks jemalloc. What people install is the other way round.
+shipped() {
+    step "the features that are shipped"
+    RUSTC_WORKSPACE_WRAPPER= cargo check --profile quick --locked -p hayloft --bin hayloft
 }
 
 tidy() {
@@ -110,7 +116,7 @@ client_tests() {
     step "real clients"
     # More than cores: each has a cluster of its own, and waits more than it computes. A file stays with one of them, so
     # that its browser or cluster is started once.
-    .venv/bin/python -m pytest -q -p no:cacheprovider --durations=5 \
+    .venv/bin/python -m pytest -q -p no:cacheprovider --durations=5 -o tmp_path_retention_count=1 \
         --numprocesses 4 --dist loadfile --no-loadscope-reorder loadtest/clients "$@"
 }
 
@@ -136,6 +142,7 @@ all() {
     trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
     # Installing waits for the network, and the build of a small change leaves a core free.
     beside checks build
+    shipped
     if [ -n "${HAYLOFT_IN_TURN:-}" ]; then
         rust_tests
         client_tests "$@"
@@ -203,7 +210,7 @@ chart_tools() {
 
 case $what in
 all) all "$@" ;;
-rust) tidy; build; rust_tests ;;
+rust) tidy; build; shipped; rust_tests ;;
 clients) client_tools; build; client_tests "$@" ;;
 reference) build; target/quick/hayloft reference deploy/docs/reference ;;
 simulator)
@@ -211,9 +218,9 @@ simulator)
     cargo test "${cargo_options[@]}" --test all -- --ignored sim_seeds
     ;;
 packages)
-    deploy/scripts/package.sh --quick
+    deploy/scripts/release.sh --quick
     client_tools
-    step "package"
+    step "package and image"
     .venv/bin/python -m pytest -q -p no:cacheprovider deploy/package --ignore deploy/package/test_arm64.py
     ;;
 arm64)

@@ -81,6 +81,10 @@ pub struct Client {
     authorization: Option<HeaderValue>,
     /// Why there is no token; reported if one turns out to be needed.
     no_token: Option<String>,
+    /// The S3 endpoint of the same gateway, if it is known.
+    pub s3_url: Option<String>,
+    /// The API is that of a storage node, which answers only for its own health.
+    pub is_storage_node: bool,
     limits: Limits,
 }
 
@@ -103,7 +107,15 @@ impl Client {
             }
             None => None,
         };
-        Ok(Self { http, ca_cert: ca_cert.map(Path::to_owned), authorization, no_token: None, limits: LIMITS })
+        Ok(Self {
+            http,
+            ca_cert: ca_cert.map(Path::to_owned),
+            authorization,
+            no_token: None,
+            s3_url: None,
+            is_storage_node: false,
+            limits: LIMITS,
+        })
     }
 
     /// A client of another admin API that trusts the same certificates.

@@ -2,7 +2,7 @@
 //!
 //! [`ctl`] calls the admin API of any gateway through [`client`]. [`setup`] makes this machine a member of a cluster,
 //! and [`bandwidth`] limits its traffic.
-//! [`dev`] runs a whole cluster on this machine, and
+//! [`server`] runs one machine in the foreground, [`dev`] runs a whole cluster on this machine, and
 //! [`drill`] takes part of one offline to measure the effect. [`lock`] keeps distributed locks in S3 objects, [`k2v`]
 //! reads and writes key-value items, [`watch`] prints a bucket's events, and [`rotate_secret`] rotates the cluster secret. All of
 //! them share one HTTP client ([`http`]) and one request signer ([`sigv4`]).
@@ -15,10 +15,13 @@ pub mod dev;
 pub mod drill;
 pub mod http;
 pub mod k2v;
+pub mod local;
 pub mod lock;
 pub mod recovery_key;
 pub mod rotate_secret;
 pub mod s3;
+pub mod server;
 pub mod setup;
 pub mod sigv4;
+pub mod supervisor;
 pub mod watch;

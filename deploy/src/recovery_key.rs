@@ -1,5 +1,6 @@
 //! Reads the recovery key from a file, the environment or the terminal. It is never an argument, which other users could see.
 
+use crate::local;
 use hayloft_common::config::{SecretError, read_secret_file};
 use hayloft_proto::roster::{RecoveryKey, TextError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -28,9 +29,13 @@ pub enum RecoveryKeyError {
     Invalid { origin: String, reason: TextError },
 }
 
-/// The key in `file`, or else in [`VARIABLE`], or else typed at a prompt. Blocks until it is typed.
+/// The key in `file`, or else in [`VARIABLE`], or else in the local server's directory, or else typed at a prompt. Blocks until it is typed.
 pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
-    let (origin, text) = if let Some(file) = file {
+    let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
+    let of_server = local::server_dir()
+        .map(|dir| dir.join(local::RECOVERY_KEY))
+        .filter(|file| !has_variable && file.exists());
+    let (origin, text) = if let Some(file) = file.or(of_server.as_deref()) {
         let text = read_secret_file(file, false).map_err(|error| match error {
             SecretError::WorldReadable { .. } => RecoveryKeyError::Exposed(file.display().to_string()),
             other => RecoveryKeyError::File(other.to_string()),
@@ -47,7 +52,7 @@ pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
 }
 
 /// Reads a line without echo, so that the key stays out of the terminal's scrollback.
-fn prompt() -> io::Result<String> {
+pub(crate) fn prompt() -> io::Result<String> {
     let stdin = io::stdin();
     let before = tcgetattr(&stdin)?;
     let mut silent = before.clone();

@@ -11,7 +11,10 @@ use hayloft_common::{file, telemetry};
 use hayloft_proto::identity::Identity;
 use hayloft_proto::roster_file::SavedRoster;
 use hayloft_proto::trust::cluster_of;
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe::Receiver;
 
 /// The name of this daemon as a program of its own.
 pub const NAME: &str = "hayloft-gateway";
@@ -26,6 +29,9 @@ pub struct Arguments {
     /// Validate the configuration, its certificate and keys, then exit: 0 if it is valid. Starts and changes nothing.
     #[arg(long)]
     check: bool,
+    /// Keep the ports of clients closed until standard input ends.
+    #[arg(long, hide = true)]
+    hold: bool,
     /// For tests: pretend that the wall clock is off by this many milliseconds.
     #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "MS")]
     clock_offset_ms: i64,
@@ -84,7 +90,17 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let lines = telemetry.log_lines();
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let newest = loaded.follow(&env, move |log| lines.change(log));
-        let result = daemon::run(newest, bandwidth_file, env.clone(), stop_signal()).await;
+        let supervisor = arguments
+            .hold
+            .then(|| Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?))
+            .transpose()?;
+        let release = async {
+            if let Some(mut pipe) = supervisor {
+                // A broken pipe has ended too.
+                let _ = pipe.read_to_end(&mut Vec::new()).await;
+            }
+        };
+        let result = daemon::run(newest, bandwidth_file, env.clone(), release, stop_signal()).await;
         telemetry.shutdown(&env).await;
         result
     })

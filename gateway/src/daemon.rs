@@ -10,6 +10,7 @@ use crate::auth::{AuthConfig, PublicUrl};
 use crate::console::{BesideAdmin, Console, Setup};
 use crate::delivery::{self, Delivery};
 use crate::domain::Gateway;
+use crate::http::access_log::AccessLog;
 use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::{Tls, TlsFiles};
@@ -18,6 +19,7 @@ use crate::layout::LayoutManager;
 use crate::lifecycle;
 use crate::limits::DomainConfig;
 use crate::migration::fill;
+use crate::minio::WithMinioPaths;
 use crate::offline::Offline;
 use crate::reseal::Resealer;
 use crate::s3::unknown::Unknown;
@@ -102,13 +104,12 @@ pub fn start(parts: Parts) -> Core {
     let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
     let membership = Membership::new(cluster.clone(), None, storage_peers, StagedChanges::default());
     membership.start();
-    let clock = Arc::new(ClusterClock { own: env.clock.clone(), membership: membership.clone() });
     // The order of writes does not depend on the time of day: the own clock does, and never steps.
     let order = HybridClock::new(env.clone());
     let (late, polls) = (domain.block_ram_buffer_max / 12, domain.k2v.max_polls);
     env.spawn("usage report", hayloft_proto::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::with_limits(cluster.clone(), domain.block_relay, late, polls));
-    let env = Env { clock, ..env };
+    let env = with_cluster_time(env, membership.clone());
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
     let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));
     let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
@@ -121,6 +122,11 @@ pub fn start(parts: Parts) -> Core {
 fn answered(traffic: &Arc<Traffic>) -> lifecycle::Answered {
     let traffic = traffic.clone();
     Arc::new(move || traffic.requests.load(Ordering::Relaxed))
+}
+
+/// `env` with the wall clock that the storage nodes agree on.
+pub fn with_cluster_time(env: Env, membership: Arc<Membership>) -> Env {
+    Env { clock: Arc::new(ClusterClock { own: env.clock.clone(), membership }), ..env }
 }
 
 /// The cluster's time: a gateway is stateless and stands anywhere, so its own clock is the one most likely wrong. What
@@ -186,6 +192,7 @@ struct Ports {
     metrics: Arc<Metrics>,
     traffic: Arc<Traffic>,
     announcer: Arc<Announcer>,
+    access_log: Option<Arc<AccessLog>>,
     stop: CancellationToken,
     running: TaskTracker,
 }
@@ -205,6 +212,7 @@ impl Ports {
         }
         let observer = Arc::new(Observed(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
+        config.access_log.clone_from(&self.access_log);
         config.max_connections += more_connections;
         // Polls are many by nature, and often of one application.
         config.max_of_one += more_connections;
@@ -217,11 +225,13 @@ impl Ports {
     }
 }
 
-/// Runs a gateway as its configuration says, until `stop` is ready. It follows what can change meanwhile.
+/// Runs a gateway as its configuration says, until `stop` is ready. It follows what can change meanwhile. Only the operators' ports
+/// open before `release` is ready.
 pub async fn run(
     mut newest: watch::Receiver<Arc<GatewayConfig>>,
     bandwidth_file: PathBuf,
     env: Env,
+    release: impl Future<Output = ()>,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let config = newest.borrow_and_update().clone();
@@ -255,6 +265,7 @@ pub async fn run(
         metrics: metrics.clone(),
         traffic: core.traffic.clone(),
         announcer,
+        access_log: open_access_log(config, &env)?,
         stop: CancellationToken::new(),
         running: TaskTracker::new(),
     };
@@ -271,8 +282,17 @@ pub async fn run(
     let s3 = WithSts::new(s3, core.gateway.clone(), core.env.clone(), &auth);
     let monitor =
         Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));
+    monitor.watch_recovery_key(config.recovery_key_file.clone());
+    monitor.set_held(true);
+    let root_domain = config.s3_api.root_domain.clone();
+    let s3 = WithMinioPaths { s3, gateway: core.gateway.clone(), monitor: monitor.clone(), root_domain };
     let delivery = start_background_work(config, &core, &ports, monitor.clone());
-    operator_ports(config, &core, &ports, tls.clone(), setup, monitor, newest).await?;
+    operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), newest).await?;
+    let released = async {
+        release.await;
+        monitor.set_held(false);
+        ready_to_serve(&core).await;
+    };
     tokio::pin!(stop);
     tokio::select! {
         biased;
@@ -280,23 +300,9 @@ pub async fn run(
             ports.stop.cancel();
             return Ok(());
         }
-        () = ready_to_serve(&core) => {}
+        () = released => {}
     }
-    if let Some(addr) = &config.k2v_api.api_bind_addr {
-        let k2v = Arc::new(k2v(config, &core, &ports.stop));
-        let addr = ports.open("k2v", addr, tls.clone(), k2v, config.k2v_api.max_polls).await?;
-        tracing::info!(addr, tls = secure, "K2V port is open");
-    }
-    if let Some(addr) = &config.s3_web.bind_addr {
-        let root_domain = &config.s3_web.root_domain;
-        let web = core.offline.port(|gateway| Web {
-            gateway,
-            env: core.env.clone(),
-            root_domain: root_domain.clone(),
-        });
-        let addr = ports.open("web", addr, tls.clone(), Arc::new(web), 0).await?;
-        tracing::info!(addr, tls = secure, "website port is open");
-    }
+    open_k2v_and_web(config, &core, &ports, tls.clone()).await?;
     let s3_addr =
         ports.open("s3", &config.s3_api.api_bind_addr, tls, Arc::new(s3), config.k2v_api.max_polls).await?;
     tracing::info!(node = %identity.id(), addr = s3_addr, tls = secure, "gateway is up");
@@ -311,7 +317,41 @@ pub async fn run(
     ports.stop.cancel();
     ports.running.close();
     tokio::join!(ports.running.wait(), delivery.stop());
+    if let Some(log) = &ports.access_log {
+        log.flush().await;
+    }
     Ok(())
+}
+
+async fn open_k2v_and_web(
+    config: &GatewayConfig,
+    core: &Core,
+    ports: &Ports,
+    tls: Option<Arc<Tls>>,
+) -> anyhow::Result<()> {
+    let secure = tls.is_some();
+    if let Some(addr) = &config.k2v_api.api_bind_addr {
+        let k2v = Arc::new(k2v(config, core, &ports.stop));
+        let addr = ports.open("k2v", addr, tls.clone(), k2v, config.k2v_api.max_polls).await?;
+        tracing::info!(addr, tls = secure, "K2V port is open");
+    }
+    if let Some(addr) = &config.s3_web.bind_addr {
+        let root_domain = &config.s3_web.root_domain;
+        let web = core.offline.port(|gateway| Web {
+            gateway,
+            env: core.env.clone(),
+            root_domain: root_domain.clone(),
+        });
+        let addr = ports.open("web", addr, tls.clone(), Arc::new(web), 0).await?;
+        tracing::info!(addr, tls = secure, "website port is open");
+    }
+    Ok(())
+}
+
+fn open_access_log(config: &GatewayConfig, env: &Env) -> anyhow::Result<Option<Arc<AccessLog>>> {
+    let Some(path) = &config.access_log else { return Ok(None) };
+    let log = AccessLog::start(env, path.clone());
+    log.map(Some).with_context(|| format!("cannot write {} (access_log)", path.display()))
 }
 
 fn start_watchdog(env: &Env) {

@@ -6,6 +6,7 @@
 use crate::auth::{self, AuthConfig, AuthError, Caller, RequestHead, presigned, sigv2};
 use crate::cors::{self, CorsError};
 use crate::domain::Gateway;
+use crate::http::access_log;
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::percent::{self, PercentError};
@@ -171,6 +172,7 @@ impl<A: Api> Front<A> {
                 .await
                 .map_err(FrontError::from)?,
         };
+        access_log::note(|request| request.access_key = caller.key.as_ref().map(|key| key.id.to_string()));
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
     }
 

@@ -12,7 +12,8 @@ use hayloft_common::config::size::human_size;
 use hayloft_common::env::{Dropped, Env};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    ActiveLayout, Explanation, InvalidLayout, Layout, LayoutError, Phase, Role, StagedChanges, compute, risk,
+    ActiveLayout, Explanation, InvalidLayout, Layout, LayoutError, Loss, Phase, Role, StagedChanges, compute,
+    risk,
 };
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::stamp::HybridClock;
@@ -58,9 +59,9 @@ pub enum ApplyError {
     #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
     NobodyDead { version: u64 },
     #[error(
-        "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
+        "without {nodes}, acknowledged writes of {partitions} partition(s) may be lost or missed: too few other copies are known to be complete. {loss}Bring a node back, or accept that with --allow-missing-data (`allowMissingData`)"
     )]
-    DataAtRisk { partitions: usize, nodes: String },
+    DataAtRisk { partitions: usize, nodes: String, loss: String },
     #[error(transparent)]
     Upgrade(#[from] UpgradeRequired),
     #[error(
@@ -323,12 +324,11 @@ impl LayoutManager {
 
     /// Stops waiting for the nodes that can't be reached, in the change to `version` that is under way. If that may lose acknowledged
     /// writes, it is done only when `allow_missing_data`.
-    /// `blocks_at_risk` counts the partitions whose blocks cannot be rebuilt without the given nodes.
     pub async fn skip_dead(
         &self,
         version: u64,
         allow_missing_data: bool,
-        blocks_at_risk: impl FnOnce(&BTreeSet<NodeId>) -> usize,
+        loss_without: impl FnOnce(&BTreeSet<NodeId>) -> Loss,
     ) -> Result<Skipped, ApplyError> {
         let (before, _) = self.current().await?;
         Self::check_change(&before, version)?;
@@ -341,9 +341,11 @@ impl LayoutManager {
             return Err(ApplyError::NobodyDead { version });
         }
         let acks = self.membership.progress();
-        let partitions_at_risk = risk(&before, &acks, &dead).max(blocks_at_risk(&dead));
+        let loss = loss_without(&dead);
+        let partitions_at_risk = risk(&before, &acks, &dead).max(loss.affected);
         if partitions_at_risk > 0 && !allow_missing_data {
-            return Err(ApplyError::DataAtRisk { partitions: partitions_at_risk, nodes: names(&dead) });
+            let loss = loss.lines().into_iter().map(|line| line + " ").collect();
+            return Err(ApplyError::DataAtRisk { partitions: partitions_at_risk, nodes: names(&dead), loss });
         }
         let agreed = self
             .agreement

@@ -26,6 +26,7 @@ pub mod layout;
 pub mod lifecycle;
 pub mod limits;
 pub mod migration;
+mod minio;
 mod objects;
 mod offline;
 mod overlay;

@@ -11,7 +11,7 @@ use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::query::Query;
 use crate::http::server::{Handler, Refusal, RequestInfo};
-use crate::http::{date, percent};
+use crate::http::{access_log, date, percent};
 use crate::s3::error::{Code, S3Error, S3Result};
 use crate::s3::xml::XmlWriter;
 use futures::StreamExt as _;
@@ -67,6 +67,17 @@ impl<H: Handler> WithSts<H> {
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));
         let query = Query::parse(parts.uri.query().unwrap_or_default()).map_err(FrontError::from)?;
         let path = percent::decode(parts.uri.path(), false).map_err(FrontError::from)?;
+        // These are never signed, so the refusal must come before authentication.
+        let form = Query::parse(&String::from_utf8_lossy(&text)).unwrap_or_default();
+        if let Some(name) = [&form, &query]
+            .into_iter()
+            .filter_map(|form| form.get("Action"))
+            .find(|name| name.starts_with("AssumeRoleWith"))
+        {
+            return Err(S3Error::not_implemented(format_args!(
+                "`{name}` (sign AssumeRole with an access key instead)"
+            )));
+        }
         let host = host_of(&parts);
         let head = RequestHead {
             method: parts.method.as_str(),
@@ -80,6 +91,7 @@ impl<H: Handler> WithSts<H> {
         let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
         let Caller { key, session, proof, .. } = caller.map_err(FrontError::from)?;
         let key = key.ok_or_else(|| S3Error::from(FrontError::Auth(auth::AuthError::Anonymous)))?;
+        access_log::note(|request| request.access_key = Some(key.id.to_string()));
 
         if proof != Proof::Header {
             let text = "A presigned URL does not sign the request's body. Use the Authorization header.";

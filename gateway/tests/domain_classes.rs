@@ -102,9 +102,12 @@ async fn the_request_overrides_the_default_which_needs_coding() {
     world.copy("a", "f", None).await;
     world.store.set_coding(false);
     world.put("g", &noise(3000, 4), None).await.unwrap();
-    assert!(matches!(world.put("h", b"x", Some(Coded)).await, Err(DomainError::CodingDisabled)));
+    world.put("h", b"x", Some(Coded)).await.unwrap();
     assert!(matches!(world.set_default(Coded, true).await, Err(DomainError::CodingDisabled)));
-    assert_eq!(world.classes().await, [Standard, Coded, Standard, Coded, Standard, Coded, Standard]);
+    assert_eq!(
+        world.classes().await,
+        [Standard, Coded, Standard, Coded, Standard, Coded, Standard, Standard]
+    );
     world.set_default(Standard, false).await.unwrap();
     assert!(matches!(world.set_default(Standard, true).await, Err(DomainError::InvalidArgument { .. })));
 }

@@ -1,12 +1,14 @@
 //! Operators and the layout: apply, queue, collide, follow, skip dead nodes, through the admin interface of real
 //! gateways and against the storage nodes' real registers.
-use crate::layout_support::{admin, apply, call, gateway, nodes, nodes_of_releases, ok, stage};
+use crate::layout_support::{Node, admin, apply, call, gateway, nodes, nodes_of_releases, ok, stage};
+use crate::waiting::until;
 use hayloft_proto::admin::Endpoint::{
     ClusterLayoutSkipDeadNodes, GetClusterLayout, GetClusterLayoutHistory, PreviewClusterLayoutChanges,
     RevertClusterLayout, UpdateClusterLayout,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 const RF2: fn() -> Value = || json!({"replicationFactor": 2});
 
@@ -118,11 +120,18 @@ async fn a_phase_that_ends_meanwhile_is_no_conflict() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_nodes_are_skipped_if_enough_copies_are_left() {
     let nodes = nodes(5).await;
-    let admin = admin(&gateway(&nodes).await);
+    let core = gateway(&nodes).await;
+    let admin = admin(&core);
     let (status, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 1})).await;
     assert_eq!((status, &answer["code"]), (StatusCode::BAD_REQUEST, &json!("NothingToSkip")), "{answer}");
     stage(&admin, &[&nodes[0], &nodes[1], &nodes[2]], &[], json!({"replicationFactor": 3})).await;
     assert_eq!(apply(&admin, 1).await.0, StatusCode::OK);
+    for node in &nodes[..3] {
+        node.membership.set_progress(1, 0, 0);
+    }
+    let has_synced =
+        |node: &&Arc<Node>| core.membership.progress().get(&node.id).is_some_and(|of| of.synced == 1);
+    until("three copies are complete", async || nodes.iter().filter(has_synced).count() == 3).await;
     stage(&admin, &[&nodes[3]], &[&nodes[0]], json!({})).await;
     assert_eq!(apply(&admin, 2).await.0, StatusCode::OK);
     let (_, answer) = call(&admin, ClusterLayoutSkipDeadNodes, json!({"version": 2})).await;

@@ -118,7 +118,7 @@ async fn rules_with_transitions_can_be_changed_after_coding_is_switched_off() {
 }
 
 #[tokio::test]
-async fn without_coding_the_refusal_says_how_to_enable_it() {
+async fn without_coding_objects_are_standard_and_transitions_are_refused() {
     let world = with_coding().await;
     ok(&world, ask("PUT", "/bucket/k").body("x")).await;
     world.store.set_coding(false);
@@ -126,10 +126,10 @@ async fn without_coding_the_refusal_says_how_to_enable_it() {
         ask("PUT", "/bucket/k").header(CLASS, CODED).body("y"),
         ask("PUT", "/bucket/k").header(CLASS, CODED).header("x-amz-copy-source", "/bucket/k"),
         ask("POST", "/bucket/k?uploads").header(CLASS, CODED),
-        lifecycle(TRANSITIONS),
     ] {
-        let text = world.client.send(request).await.expect_error(501, "NotImplemented").text();
-        assert!(text.contains("--coding on") && text.contains("one loss, not two"), "{text}");
+        ok(&world, request).await;
+        assert_eq!(class_of(&world).await, "STANDARD");
     }
-    assert_eq!(class_of(&world).await, "STANDARD");
+    let text = world.client.send(lifecycle(TRANSITIONS)).await.expect_error(501, "NotImplemented").text();
+    assert!(text.contains("--coding on") && text.contains("one loss, not two"), "{text}");
 }

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 # A block in any other language is an error, so that a shell block cannot escape the test as `bash` or `console`.
-DATA_LANGUAGES = {"caddyfile", "crontab", "ini", "json", "nginx", "text", "toml"}
+DATA_LANGUAGES = {"caddyfile", "crontab", "ini", "json", "nginx", "php", "text", "toml", "yaml"}
 PROGRAMS = {"hayloft", "hayloft-gateway", "hayloft-storage"}
 
 ELEMENT = re.compile(
@@ -130,7 +130,8 @@ def hayloft_calls(command: str) -> Iterator[list[str]]:
         elif call:
             call.append(word)
         elif word in PROGRAMS and (not previous.strip("();|&") or "=" in previous or previous in {"sudo", "hayloft"}):
-            call = [word]
+            # After the options of `docker run`, it is the image.
+            call = [] if command.startswith("docker run") else [word]
         elif "$(" in word:
             yield from hayloft_calls(word[word.index("$(") + 1 :])
         previous = word

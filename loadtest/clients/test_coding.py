@@ -253,8 +253,7 @@ def test_turning_coding_off_restores_three_copies(coded: Cluster) -> None:
 
     eventually(check)
     read_all(coded, [stored])
-    with pytest.raises(ClientError, match=r"NotImplemented.*--coding on"):
-        put(s3, "refused", SIZE, **CODED)
+    assert "StorageClass" not in s3.head_object(**put(s3, "whole", SIZE, **CODED).request)
 
 
 def test_the_benchmark_compares_the_classes(tmp_path: pathlib.Path) -> None:

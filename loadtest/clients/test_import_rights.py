@@ -100,7 +100,7 @@ def test_inactive_and_unusable_keys_are_left_out(export: Export) -> None:
         export.service("of-ldap", "uid=guest,dc=example,dc=org", export.everything),
         export.service("unreadable", parent, sessionPolicy="text"),
         export.user("misspelled", export.everything, {**export.everything, "Effect": "deny"}),
-        export.user("odd-secret", export.everything, secretKey="with space!"),
+        export.user("odd-secret", export.everything, secretKey="line\nbreak"),
         export.user("in-group"),
     ]
     export.iam["groups"]["closed"] = {"status": "disabled", "members": [keys[-1]]}

@@ -4,5 +4,6 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod beside;
+mod sim_planted;
 mod sim_seeds;
 mod wan_emulator;

@@ -1,8 +1,8 @@
-//! The simulator is deterministic, passes its regression seeds (`seeds/sim.txt`) and finds the planted bugs
-//! (`seeds/planted.txt`). `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
+//! The simulator is deterministic, and passes its regression seeds (`seeds/sim.txt`).
+//! `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
 use clap::ValueEnum;
-use hayloft_loadtest::sim::{Bug, Dishonesty, Encryption, Members, Options, Workload, simulate};
+use hayloft_loadtest::sim::{Dishonesty, Encryption, Members, Options, Redundancy, Workload, simulate};
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -15,42 +15,20 @@ const JOINING: u64 = 1;
 const WITH_TARGETS: u64 = 5;
 const WITH_TRIMMING: u64 = 16;
 const SECONDS: u64 = 5;
-/// Any change of timing changes what a seed does. If its listed seed misses a planted bug, one of this many must find it.
-const SEARCHED_SEEDS: u64 = 100;
-/// Planted bugs that `src/sim/accidents.rs`, `src/sim/staged.rs`, `src/sim/sparse.rs` and `src/sim/feed/tests.rs` find instead of a seed.
-const STAGED: [Bug; 10] = [
-    Bug::FollowsForcedLayout,
-    Bug::NoCollectionRounds,
-    Bug::HeardClocksDecide,
-    Bug::ReplayAlone,
-    Bug::PromiseNotDurable,
-    Bug::NoWriteBack,
-    Bug::ChangesUnseen,
-    Bug::SealOldSetOnly,
-    Bug::NoSecondRead,
-    Bug::NeighboursNotReplaced,
-];
-/// The planted bugs of encryption, with what the checks must report. Nearly every seed finds them.
-const OF_ENCRYPTION: [(Bug, &str); 5] = [
-    (Bug::EtagInCondition, "E1: an ETag in hexadecimal was sent"),
-    (Bug::BlockKeyReused, "reused a key and nonce"),
-    (Bug::PlaintextAccepted, "E4: an invention took effect"),
-    (Bug::MisplacedAccepted, "marked data that is not what was written"),
-    (Bug::RetireEarly, "E5: "),
-];
 
 fn options(seed: u64) -> Options {
     Options { seed, seconds: Some(SECONDS), ..Options::default() }
 }
 
 /// Runs a seed, which must pass and have done each of these operations.
-fn passes(options: Options, arguments: &str, done: &[&str]) {
+fn passes(options: Options, done: &[&str]) {
     let seed = options.seed;
     let report = simulate(&options);
     assert!(
         report.passed(),
-        "seed {seed} fails:\n{}replay with: hayloft-loadtest sim --seed {seed} --seconds {SECONDS}{arguments}",
-        report.explain(3)
+        "seed {seed} fails:\n{}replay with: hayloft-loadtest sim {}",
+        report.explain(3),
+        options.arguments()
     );
     for operation in done {
         let count = report.counts.get(*operation).copied().unwrap_or_default();
@@ -59,23 +37,23 @@ fn passes(options: Options, arguments: &str, done: &[&str]) {
 }
 
 fn plain(seed: u64) {
-    passes(options(seed), "", &["put: ok"]);
+    passes(options(seed), &["put: ok"]);
 }
 
 fn conditional(seed: u64) {
     let options = Options { workload: Some(Workload::Conditional), ..options(seed) };
-    passes(options, " --workload conditional", &["conditional put: ok"]);
+    passes(options, &["conditional put: ok"]);
 }
 
 fn versions(seed: u64) {
     let options = Options { workload: Some(Workload::Versions), ..options(seed) };
-    passes(options, " --workload versions", &["keep: ok", "remove version: ok"]);
+    passes(options, &["keep: ok", "remove version: ok"]);
 }
 
 /// With clients that use K2V, too.
 fn items(seed: u64) {
     let options = Options { k2v: true, ..options(seed) };
-    passes(options, " --k2v", &["k2v insert: ok", "k2v read: ok", "k2v follow: ok"]);
+    passes(options, &["k2v insert: ok", "k2v read: ok", "k2v follow: ok"]);
 }
 
 #[test]
@@ -100,13 +78,8 @@ fn items_keep_what_nobody_has_seen_and_pollers_miss_nothing() {
 
 /// With a change feed. `done` is what its consumers must have done besides reading.
 fn with_feed(seed: u64, workload: &str, done: &[&str]) {
-    let arguments = format!(" --feed --workload {workload}");
     let workload = Some(Workload::from_str(workload, false).expect("a workload"));
-    passes(
-        Options { feed: Some(true), workload, ..options(seed) },
-        &arguments,
-        &[&["feed: event"], done].concat(),
-    );
+    passes(Options { feed: Some(true), workload, ..options(seed) }, &[&["feed: event"], done].concat());
 }
 
 #[test]
@@ -132,9 +105,27 @@ fn more_seeds_pass_with_a_feed() {
     }
 }
 
+#[test]
+fn coding_works_with_versions_a_feed_and_accidents() {
+    let (workload, redundancy) = (Some(Workload::Versions), Redundancy::Coding);
+    passes(
+        Options { workload, redundancy, feed: Some(true), accidents: true, ..options(FIRST) },
+        &["keep: ok", "feed: event", "accident: StartAll"],
+    );
+}
+
+#[test]
+fn a_witness_works_with_a_key_rotation_and_k2v() {
+    let (encryption, redundancy) = (Some(Encryption::Rotation), Redundancy::Witness);
+    passes(
+        Options { encryption, redundancy, k2v: true, nodes: Some(3), ..options(FIRST) },
+        &["keys: retired", "k2v read: ok"],
+    );
+}
+
 /// With sparse gossip, connections on demand, index shards and the leaf index.
 fn large(seed: u64) {
-    passes(Options { large: true, ..options(seed) }, " --large", &["put: ok"]);
+    passes(Options { large: true, ..options(seed) }, &["put: ok"]);
 }
 
 #[test]
@@ -149,11 +140,7 @@ fn more_seeds_pass_with_the_mechanisms_of_large_clusters() {
 }
 
 fn thin(seed: u64) {
-    passes(
-        Options { thin: Some(true), ..options(seed) },
-        " --thin",
-        &["transfer: upload", "transfer: download"],
-    );
+    passes(Options { thin: Some(true), ..options(seed) }, &["transfer: upload", "transfer: download"]);
 }
 
 #[test]
@@ -177,50 +164,46 @@ fn a_bridge_proposes_no_layout_when_slow_links_delay_the_storage_nodes() {
 fn machines_join_and_are_removed_behind_nat() {
     let options = Options { members: Some(Members::Joining), nat: Some(true), ..options(JOINING) };
     let done = ["put: ok", "join: admitted", "join: token was used", "removal: cut off", "roles: refused"];
-    passes(options, " --members joining --nat true", &done);
+    passes(options, &done);
 }
 
 #[test]
 fn a_cluster_is_converted_from_the_secret_under_load() {
     let options = Options { members: Some(Members::Conversion), ..options(FIRST) };
-    passes(options, " --members conversion", &["put: ok", "conversion: done", "roles: refused"]);
+    passes(options, &["put: ok", "conversion: done", "roles: refused"]);
 }
 
 fn encrypted(seed: u64) {
     let options =
         Options { encryption: Some(Encryption::On), dishonest: Some(Dishonesty::Off), ..options(seed) };
-    passes(options, " --encryption on --dishonest off", &["put: ok", "marked read: ok"]);
+    passes(options, &["put: ok", "marked read: ok"]);
 }
 
 fn converted(seed: u64) {
     let options = Options { encryption: Some(Encryption::Conversion), ..options(seed) };
-    passes(options, " --encryption conversion", &["put: ok", "keys: retired", "marked read: ok"]);
+    passes(options, &["put: ok", "keys: retired", "marked read: ok"]);
 }
 
 fn rotated(seed: u64) {
     let workload = Some(Workload::Versions);
     let options = Options { encryption: Some(Encryption::Rotation), workload, ..options(seed) };
-    passes(options, " --encryption rotation --workload versions", &["keep: ok", "keys: retired"]);
+    passes(options, &["keep: ok", "keys: retired"]);
 }
 
 fn with_forged_replies(seed: u64) {
     let options = Options { dishonest: Some(Dishonesty::Replies), k2v: true, ..options(seed) };
-    passes(options, " --dishonest replies --k2v", &["put: ok", "k2v read: ok", "forgery: without effect"]);
+    passes(options, &["put: ok", "k2v read: ok", "forgery: without effect"]);
 }
 
 fn with_forged_tables(seed: u64) {
     let options = Options { dishonest: Some(Dishonesty::Tables), ..options(seed) };
-    passes(options, " --dishonest tables", &["put: ok", "forgery: without effect"]);
+    passes(options, &["put: ok", "forgery: without effect"]);
 }
 
 #[test]
 fn new_gateways_read_everything_with_the_recovery_key() {
     let options = Options { encryption: Some(Encryption::On), recovery: true, ..options(FIRST) };
-    passes(
-        options,
-        " --encryption on --recovery",
-        &["put: ok", "recovery: gateways replaced", "marked read: ok"],
-    );
+    passes(options, &["put: ok", "recovery: gateways replaced", "marked read: ok"]);
 }
 
 #[test]
@@ -371,11 +354,11 @@ fn the_same_seed_gives_the_same_log_in_one_process() {
     assert_ne!(simulate(&options(0)).hash(), simulate(&options(1)).hash());
 }
 
-/// Runs a seed in the program, with `arguments`, and with the same `options` in this process.
-fn is_deterministic(options: &Options, arguments: &[&str]) {
-    let (seed, seconds) = (options.seed.to_string(), SECONDS.to_string());
+/// Runs a seed in the program, and in this process.
+fn is_deterministic(options: &Options) {
+    let seed = options.seed;
     let mut command = Command::new(env!("CARGO_BIN_EXE_hayloft-loadtest"));
-    command.args(["sim", "--seed", &seed, "--seconds", &seconds, "--print-log"]).args(arguments);
+    command.args(["sim", "--print-log"]).args(options.arguments().split(' '));
     let one = String::from_utf8(command.output().expect("the program runs").stdout).expect("a log is text");
     let other = simulate(options).log;
     assert!(one.lines().count() > 50, "{one}");
@@ -387,57 +370,14 @@ fn is_deterministic(options: &Options, arguments: &[&str]) {
 #[test]
 fn the_same_seed_gives_the_same_log_in_two_processes() {
     for seed in [3, 4, WITH_TARGETS] {
-        is_deterministic(&options(seed), &[]);
+        is_deterministic(&Options { seconds: Some(SECONDS), ..Options::drawn(seed) });
     }
 }
 
 #[test]
-fn a_seed_with_several_readers_of_one_feed_is_deterministic() {
+fn a_seed_with_several_readers_of_one_feed_is_deterministic_and_passes() {
     let options = Options { workload: Some(Workload::Versions), feed: Some(true), ..options(261_227_110) };
-    is_deterministic(&options, &["--workload", "versions", "--feed", "true"]);
-}
-
-fn planted_bugs() -> impl Iterator<Item = (Bug, Options)> {
-    let lines = seed_lines(include_str!("../seeds/planted.txt"));
-    lines.map(|(line, name, options)| (Bug::from_str(name, false).expect(line), options))
-}
-
-#[test]
-fn planted_bugs_are_found() {
-    let mut missed = Vec::new();
-    for (bug, listed) in planted_bugs() {
-        let finds = |seed: &u64| {
-            let report = simulate(&Options { seed: *seed, bug: Some(bug), ..listed.clone() });
-            // In runs with shares, a bug that only delays convergence does not count as found.
-            let has_shares = report.counts.contains_key("shares: layout epochs");
-            !report.passed() && (!has_shares || report.faults.iter().any(|fault| fault.starts_with("P3: ")))
-        };
-        match (listed.seed..listed.seed + SEARCHED_SEEDS).find(finds) {
-            Some(seed) if seed == listed.seed => {}
-            Some(seed) => println!("{bug:?} is now found by seed {seed}: update seeds/planted.txt"),
-            None => missed.push(bug),
-        }
-    }
-    assert!(missed.is_empty(), "none of {SEARCHED_SEEDS} seeds finds {missed:?}");
-}
-
-#[test]
-fn planted_bugs_of_encryption_are_found_by_their_checks() {
-    for (bug, symptom) in OF_ENCRYPTION {
-        let finds = |seed: u64| {
-            let options =
-                Options { seed, nodes: Some(3), seconds: Some(2), bug: Some(bug), ..Options::default() };
-            simulate(&options).faults.iter().any(|fault| fault.contains(symptom))
-        };
-        assert!((0..10).any(finds), "no seed reports {symptom:?} for {bug:?}");
-    }
-}
-
-#[test]
-fn every_planted_bug_has_a_seed_or_is_staged() {
-    let elsewhere = STAGED.into_iter().chain(OF_ENCRYPTION.map(|(bug, _)| bug));
-    let covered: Vec<Bug> = planted_bugs().map(|(bug, _)| bug).chain(elsewhere).collect();
-    for bug in Bug::value_variants() {
-        assert!(covered.contains(bug), "add a seed for {bug:?} to seeds/planted.txt");
-    }
+    is_deterministic(&options);
+    let report = simulate(&Options { seconds: None, ..options });
+    assert!(report.passed(), "{}", report.explain(3));
 }

@@ -126,25 +126,14 @@ async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> 
 }
 
 async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyhow::Result<()> {
-    let (loss, version) = daemon::force_new_cluster(config, env, yes).await?;
-    for (node, zone) in &loss.others {
+    let (forced, version) = daemon::force_new_cluster(config, env, yes).await?;
+    for (node, zone) in &forced.others {
         println!("Node {} in zone {} is abandoned.", node.short(), zone.escape_debug());
     }
-    println!(
-        "Writes that reached only the other nodes are lost, including all that they took while this node was unreachable."
-    );
-    if loss.lacking > 0 {
-        println!(
-            "The data in {} of {} partitions is lost, because this node has no complete copy of them.",
-            loss.lacking, loss.partitions
-        );
+    for line in forced.loss.lines() {
+        println!("{line}");
     }
-    if loss.has_shares {
-        println!(
-            "Blocks of which this node held only a fragment, or nothing, are lost: those of all coded objects, or on a witness, of all \
-             objects. Afterwards, `hayloft verify` names the objects."
-        );
-    }
+    println!("Afterwards, `hayloft verify` names the objects that have lost blocks.");
     let Some(version) = version else {
         anyhow::bail!(
             "nothing was changed. This would permanently remove all other nodes from the cluster, with the losses above. If they may \

@@ -158,7 +158,7 @@ pub async fn start_wrapped(
 
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
-    let incarnation = next_incarnation(&*engine)?;
+    let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
     let mut late = std::mem::take(&mut recovery.late);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_date = reason.bytes().all(|b| b.is_ascii_digit());

@@ -15,8 +15,8 @@ use hayloft_common::crdt::Crdt;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    AcceptReply, ActiveLayout, Ballot, Holdings, LayoutRegister, LearnError, NotSynced, Parameters,
-    Partition, PartitionState, Phase, PrepareReply, Role, Share, StagedChanges, ZoneRedundancy, compute,
+    AcceptReply, ActiveLayout, Ballot, Holdings, LayoutRegister, LearnError, Loss, NotSynced, Parameters,
+    Partition, PartitionState, Phase, PrepareReply, Remains, Role, StagedChanges, ZoneRedundancy, compute,
     forced_epoch,
 };
 use serde::{Deserialize, Serialize};
@@ -63,11 +63,7 @@ pub enum SyncedError {
 pub struct ForcedLoss {
     /// The other nodes of the layout, with their zones.
     pub others: Vec<(NodeId, String)>,
-    pub partitions: usize,
-    /// The partitions of which it has no complete copy.
-    pub lacking: usize,
-    /// It keeps only a fragment of some blocks, or nothing.
-    pub has_shares: bool,
+    pub loss: Loss,
 }
 
 /// Why a node can't go on alone.
@@ -294,14 +290,17 @@ impl LayoutStore {
     /// What [`Self::go_on_alone`] would lose.
     pub async fn forced_loss(&self) -> ForcedLoss {
         let (layout, _) = self.kept().await;
-        let is_partial = |partition| layout.minimum_share(self.me, partition) != Share::Whole;
-        let partitions = layout.current.partitions();
+        let holdings = self.holdings();
+        let complete = holdings.all_in(PartitionState::Member);
+        let remains = |node, partition| match node {
+            _ if node != self.me => Remains::Abandoned,
+            _ if complete.contains(&partition) => Remains::Everything,
+            _ => Remains::Nothing,
+        };
         let others = layout.current.roles.iter().filter(|(id, _)| **id != self.me);
         ForcedLoss {
             others: others.map(|(id, role)| (*id, role.zone.clone())).collect(),
-            partitions,
-            lacking: partitions.saturating_sub(self.holdings().all_in(PartitionState::Member).len()),
-            has_shares: layout.current.partitions_of(self.me).into_iter().any(is_partial),
+            loss: Loss::of(layout.read_layout(), remains),
         }
     }
 
@@ -364,16 +363,18 @@ fn load<T: Format>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, MetaErr
     codec::decode(&bytes).map(Some).map_err(|e| MetaError::corrupt("the node's layout record", e))
 }
 
-/// A number that rises at every start, whatever the clock says. Durable before it is returned. Blocks.
-pub fn next_incarnation(engine: &dyn Engine) -> Result<u64, MetaError> {
+/// A number that rises at every start, whatever the clock says. Its low bits are `nonce`, so that two copies of
+/// one node get different numbers. Durable before it is returned. Blocks.
+pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaError> {
     let last = engine
         .get(Space::Node, INCARNATION_KEY)?
         .and_then(|bytes| bytes[..].try_into().ok())
         .map_or(0, u64::from_le_bytes);
     let mut batch = Batch::new();
-    batch.put(Space::Node, INCARNATION_KEY, (last + 1).to_le_bytes().to_vec());
+    let next = (last | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
+    batch.put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec());
     engine.commit(batch, true)?;
-    Ok(last + 1)
+    Ok(next)
 }
 
 #[async_trait]

@@ -70,6 +70,12 @@ pub struct GatewayConfig {
     /// Addresses of proxies whose `X-Forwarded-For`, `-Host` and `-Proto` headers are trusted.
     #[serde(default)]
     trusted_proxies: Vec<String>,
+    /// A file that gets one JSON line for each request, or `-` for standard output. None: no access log.
+    #[serde(default)]
+    pub access_log: Option<PathBuf>,
+    /// Where a copy of the recovery key may lie. The status warns for as long as it does.
+    #[serde(default)]
+    pub recovery_key_file: Option<PathBuf>,
     /// The S3 port.
     #[serde(default)]
     pub s3_api: S3ApiConfig,
@@ -347,6 +353,8 @@ impl GatewayConfig {
             consistency_mode: ConsistencyMode::default(),
             allow_world_readable_secrets: false,
             trusted_proxies: Vec::new(),
+            access_log: None,
+            recovery_key_file: None,
             s3_api: S3ApiConfig::default(),
             s3_web: S3WebConfig::default(),
             k2v_api: K2vApiConfig::default(),
@@ -509,6 +517,8 @@ impl File for GatewayConfig {
             ("s3_api.tls_cert", &self.s3_api.tls_cert),
             ("s3_api.tls_key", &self.s3_api.tls_key),
             ("bandwidth_file", &self.bandwidth_file),
+            ("access_log", &self.access_log),
+            ("recovery_key_file", &self.recovery_key_file),
         ] {
             if let Some(file) = file {
                 check.path(key, file);

@@ -99,6 +99,25 @@ const CAVEATS: [&str; 3] = [
     "Operator mistakes, bugs and attacks are not counted. Keep a backup.",
 ];
 
+impl Plan {
+    /// Counts the downtime of `site`, without which no request is served because it has the only `what`.
+    pub fn depend_on(&mut self, site: &str, what: &str) {
+        let site_hours = self.assumptions.site_downtime * YEAR_HOURS;
+        for scheme in &mut self.schemes {
+            for hours in [&mut scheme.hours_without_writes, &mut scheme.hours_without_reads] {
+                // A scheme with one copy already counts every site.
+                *hours = hours.max(site_hours);
+            }
+        }
+        self.caveats.retain(|caveat| caveat != CAVEATS[0]);
+        let text = format!(
+            "Site {site} has the only {what}, so the hours without service are at least its own downtime. If it also has the only open port, \
+             repairs between the other sites share its uplink, and take about twice as long."
+        );
+        self.caveats.insert(0, text);
+    }
+}
+
 /// Estimates every scheme, by the closed form.
 pub fn plan(request: &PlanRequest) -> Result<Plan, PlanError> {
     request.validate()?;

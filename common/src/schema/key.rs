@@ -22,10 +22,19 @@ impl KeyId {
         Self(format!("HK{}", hex::encode(env.random_bytes::<12>())))
     }
 
-    /// Whether the text is a well-formed key id or secret. Anything else can be refused without a lookup.
+    /// The rules of [`KeyId::is_possible`] and [`KeyId::is_possible_secret`], for messages.
+    pub const RULES: &str = "an ID has 3 to 128 letters, digits or characters of _-+/=.@, and a secret has 3 to 128 bytes without \
+                             control characters";
+
+    /// A secret is only hashed, so any password will do.
+    pub fn is_possible_secret(text: &str) -> bool {
+        (3..=128).contains(&text.len()) && !text.contains(char::is_control)
+    }
+
+    /// Whether the text is a well-formed key id. Anything else can be refused without a lookup.
     pub fn is_possible(text: &str) -> bool {
         (3..=128).contains(&text.len())
-            && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"_-+/=.".contains(&c))
+            && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"_-+/=.@".contains(&c))
     }
 }
 

@@ -1,3 +1,15 @@
+{{/* Not empty for a release that was installed with a shared secret. An upgrade must never change the kind of a release, so one that
+cannot look at the cluster takes the older kind. */}}
+{{- define "hayloft.usesSharedSecret" -}}
+{{- if .Values.membership -}}
+{{- if not (has .Values.membership (list "roster" "secret")) }}{{ fail "membership must be roster, secret or empty" }}{{ end -}}
+{{- if eq .Values.membership "secret" }}true{{ end -}}
+{{- else if lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-server") -}}
+{{- else if or .Release.IsUpgrade .Values.existingSecret (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print "meta-" .Release.Name "-storage-0")) -}}
+true
+{{- end -}}
+{{- end }}
+
 {{- define "hayloft.secret" -}}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
@@ -9,7 +21,7 @@
 {{- end -}}
 {{- end }}
 
-{{- define "hayloft.pod" -}}
+{{- define "hayloft.securityContext" -}}
 securityContext:
   runAsNonRoot: true
   runAsUser: 10001
@@ -19,6 +31,10 @@ securityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
+{{- end }}
+
+{{- define "hayloft.pod" -}}
+{{ include "hayloft.securityContext" . }}
 volumes:
   - name: secrets
     secret:

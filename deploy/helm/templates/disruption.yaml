@@ -1,3 +1,4 @@
+{{- if include "hayloft.usesSharedSecret" . }}
 # Draining machines evicts one pod of each kind at a time. With three copies, two missing storage nodes would stop requests.
 {{- range $role := list "storage" "gateway" }}
 ---
@@ -9,4 +10,5 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: { app: {{ $.Release.Name }}-{{ $role }} }
+{{- end }}
 {{- end }}

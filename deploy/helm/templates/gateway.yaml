@@ -1,3 +1,4 @@
+{{- if include "hayloft.usesSharedSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -57,3 +58,4 @@ spec:
           resources: {{ toJson .Values.gateway.resources }}
           volumeMounts:
             - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
+{{- end }}

@@ -11,7 +11,8 @@ containers:
       - { name: HAYLOFT_ADMIN_TOKEN_FILE, value: /run/secrets/hayloft/admin_token }
     volumeMounts:
       - { name: secrets, mountPath: /run/secrets/hayloft, readOnly: true }
-{{- end -}}
+{{- end }}
+{{- if include "hayloft.usesSharedSecret" . }}
 # Creates the first layout. A cluster that has one keeps it: later changes are made with `hayloft layout`.
 # Not a hook: with `--wait`, hooks run only after all pods are ready, and readiness may depend on the layout.
 apiVersion: batch/v1
@@ -23,3 +24,4 @@ spec:
   template:
     spec:
       {{- include "hayloft.layoutPod" . | nindent 6 }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "hayloft.usesSharedSecret" . }}
 {{- if not .Values.existingSecret }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace .Release.Name }}
 apiVersion: v1
@@ -15,4 +16,5 @@ data:
   rpc_secret: {{ randBytes 32 | b64dec | printf "%x" | b64enc }}
   admin_token: {{ randBytes 32 | b64dec | printf "%x" | b64enc }}
   {{- end }}
+{{- end }}
 {{- end }}

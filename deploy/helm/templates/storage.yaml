@@ -1,3 +1,4 @@
+{{- if include "hayloft.usesSharedSecret" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -72,3 +73,4 @@ spec:
         {{- end }}
         resources: { requests: { storage: {{ $size }} } }
     {{- end }}
+{{- end }}

@@ -9,10 +9,12 @@ mod manual;
 mod reference;
 
 use clap::{Parser, Subcommand};
-use hayloft_deploy::{bandwidth, ctl, dev, drill, k2v, lock, rotate_secret, setup, watch};
+use hayloft_deploy::{
+    bandwidth, ctl, dev, drill, k2v, lock, rotate_secret, server, setup, supervisor, watch,
+};
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -35,6 +37,21 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Run this machine in the foreground. The first start creates an encrypted cluster, or joins one
+    #[command(after_help = "Environment:\n  \
+        HAYLOFT_ACCESS_KEY, HAYLOFT_SECRET_KEY  A key to create, which may create buckets\n  \
+        HAYLOFT_BUCKETS                         Buckets to create for it, such as photos,site:download\n  \
+        HAYLOFT_JOIN_TOKEN                      Join a cluster with this token from `hayloft invite`\n  \
+        HAYLOFT_MEMBERS                         Form a cluster of the servers at these addresses\n\
+        With the suffix _FILE, a secret's variable names a file. MINIO_ROOT_USER, MINIO_ROOT_PASSWORD and MINIO_DEFAULT_BUCKETS work too.\n\n\
+        Example:\n  HAYLOFT_ACCESS_KEY=laptop HAYLOFT_SECRET_KEY_FILE=secret.txt HAYLOFT_BUCKETS=photos hayloft server ./hayloft")]
+    Server(Box<server::Options>),
+    /// Move the recovery key out of the directory of `hayloft server`
+    #[command(
+        subcommand,
+        after_help = "Example:\n  hayloft recovery-key export > recovery.key\n  hayloft recovery-key remove < recovery.key"
+    )]
+    RecoveryKey(server::key_file::KeyCommand),
     #[command(flatten)]
     Setup(setup::Command),
     #[command(flatten)]
@@ -101,15 +118,47 @@ enum Command {
     },
 }
 
+/// The name by which a program was called.
+fn program(argument: Option<&OsString>) -> Option<&str> {
+    argument.map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str)
+}
+
 fn main() -> ExitCode {
-    let called = std::env::args_os().next();
-    match called.as_deref().map(Path::new).and_then(Path::file_name).and_then(OsStr::to_str) {
-        Some(storage::NAME) => return exit(storage::NAME, storage::run(&storage::Arguments::parse())),
-        Some(gateway::NAME) => return exit(gateway::NAME, gateway::run(&gateway::Arguments::parse())),
+    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    // As a container's entry point, it also gets commands that begin with a program's name.
+    if matches!(program(arguments.get(1)), Some("hayloft" | "minio" | storage::NAME | gateway::NAME))
+        && program(arguments.first()) == Some("hayloft")
+    {
+        arguments.remove(0);
+    }
+    if let Err(error) = supervisor::follow_supervisor() {
+        return exit("hayloft", Err(error.into()));
+    }
+    match program(arguments.first()) {
+        Some(storage::NAME) => {
+            return exit(storage::NAME, storage::run(&storage::Arguments::parse_from(&arguments)));
+        }
+        Some(gateway::NAME) => {
+            return exit(gateway::NAME, gateway::run(&gateway::Arguments::parse_from(&arguments)));
+        }
+        // The image has this link for the health check of MinIO's Compose files.
+        Some("mc") if arguments.get(1).is_some_and(|word| word == "ready") => {
+            arguments = vec!["hayloft".into(), "health".into()];
+        }
+        Some("mc") => {
+            return exit(
+                "mc",
+                Err(anyhow::anyhow!(
+                    "this image has only `mc ready`. Use `hayloft`, or run MinIO's client in a container of its own"
+                )),
+            );
+        }
         _ => {}
     }
-    let cli = Cli::parse();
+    let cli = Cli::parse_from(arguments);
     let result = match &cli.command {
+        Command::Server(options) => wait(Box::pin(server::run(options))),
+        Command::RecoveryKey(command) => server::key_file::run(command),
         Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(locked(&cli.connection, command)),
@@ -237,6 +286,9 @@ mod tests {
             "join --token-file token.txt --no-storage --prefix /srv/lyon --s3-port 4900",
             "recover --address paris.example.org --peer lyon.example.org:3901 --peer nantes.example.org",
             "status --json",
+            "server /data --address :9000 --console-address :9001",
+            "server --console-address :9001 /data --public-address paris.example.org",
+            "invite lyon nantes --apply",
             "bandwidth",
             "bandwidth --upload 4Mbit --download off --between 23:00-07:00 --prefix /srv/lyon",
             "plan",

@@ -43,7 +43,8 @@ impl Machine {
         let [storage, gateway] = if let Some(path) = config {
             [path.to_owned(), path.to_owned()]
         } else {
-            let [storage, gateway] = config_files(prefix.unwrap_or(Path::new("/")))?;
+            let [storage, gateway] =
+                config_files(prefix.or(crate::local::server_dir().as_deref()).unwrap_or(Path::new("/")))?;
             let named =
                 |variable| std::env::var_os(variable).filter(|path| prefix.is_none() && !path.is_empty());
             [

@@ -1,5 +1,6 @@
 //! `hayloft bucket`: buckets, their names, and who may use them.
 
+use super::bucket_key;
 use super::bucket_text::{report, show_list};
 use super::feed::{self, FeedOptions, NotifyOptions};
 use super::find::{bucket_label, confirm, find_bucket_access, find_exact_bucket, find_exact_key, key_label};
@@ -208,6 +209,9 @@ pub enum BucketCommand {
 pub struct CreateOptions {
     /// Global name of the bucket
     name: String,
+    /// Also create a key that can read and write it, and print the settings for a client
+    #[arg(long)]
+    with_key: bool,
     /// For backups: keep deleted and overwritten data restorable for this time, such as 30d or 4w; also creates a key
     #[arg(long, value_name = "TIME", value_parser = protect::days)]
     protect: Option<u32>,
@@ -361,7 +365,13 @@ async fn create(client: &Client, options: &CreateOptions) -> anyhow::Result<Repo
         );
     }
     if let Some(days) = protect {
-        return protect::protect(client, name, &bucket, days).await;
+        return protect::protect(client, name, &bucket, days, options.with_key).await;
+    }
+    if options.with_key {
+        let (key_json, key) = bucket_key::create(client, name, &bucket).await?;
+        let text =
+            format!("# Bucket {name} is created, with a key.\n{}", bucket_key::settings(client, name, &key));
+        return Ok(Report::new(json!({"bucket": json, "key": key_json}), text));
     }
     let text = format!(
         "Bucket {name} created (id {}).\nGrant access with `hayloft bucket allow {name} --read --write --key KEY`.\n",

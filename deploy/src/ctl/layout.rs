@@ -262,7 +262,11 @@ pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> any
 }
 
 /// Stages the replication factor and applies. What can be checked is checked first, so that a refusal leaves nothing staged.
-async fn apply_copies(client: &Client, copies: usize, version: Option<u64>) -> anyhow::Result<Report> {
+pub(super) async fn apply_copies(
+    client: &Client,
+    copies: usize,
+    version: Option<u64>,
+) -> anyhow::Result<Report> {
     let (json, layout) = get_layout(client).await?;
     let next = layout.version.saturating_add(1);
     if let Some(version) = version.filter(|version| *version != next) {

@@ -3,7 +3,8 @@
 //! The gateway checks every request. What only the recovery key may sign is checked in a dry run and signed here.
 
 use super::apply::parse_timeout;
-use super::find::confirm;
+use super::find::{confirm, known_nodes};
+use super::layout::apply_copies;
 use super::layout_text::show_warnings;
 use super::report::{Report, show_steps, warn};
 use super::signer::Signer;
@@ -20,14 +21,23 @@ use hayloft_proto::admin::{
 };
 use hayloft_proto::roster::{Grant, Invitation, MemberRole, Statement, Token};
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+const JOIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RECOMMENDED_COPIES: usize = 3;
+/// The longest that an invitation may last.
+const MEMBER_INVITATION_SECS: u64 = 30 * 24 * 3600;
 
 /// Options of `hayloft invite`.
 #[derive(Args, Debug)]
 pub struct Invite {
-    /// Name of the new machine. An unused invitation of the same name is cancelled
-    name: String,
+    /// Names of the new machines. An unused invitation of the same name is cancelled
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// Wait until the machines have joined, then apply the staged layout changes. A cluster with one copy gets up to three
+    #[arg(long, conflicts_with = "bridge")]
+    apply: bool,
     /// Zone (site) of the machine [default: its name]
     #[arg(short, long)]
     zone: Option<String>,
@@ -80,8 +90,83 @@ async fn create(
 }
 
 pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<Report> {
+    let (mut all, mut text) = (Vec::new(), String::new());
+    for name in &options.names {
+        let report = invite_one(client, options, name).await?;
+        all.push(report.json);
+        text += &report.text;
+    }
+    if options.apply {
+        // The tokens are needed before this command ends.
+        eprintln!(
+            "{text}Waiting for the machines to join. Ctrl-C leaves the tokens valid; then finish with `hayloft layout apply`."
+        );
+        let applied = async {
+            loop {
+                match apply_joined(client, &options.names).await {
+                    Err(error) if error.is::<NotJoined>() => tokio::time::sleep(JOIN_POLL_INTERVAL).await,
+                    applied => return applied,
+                }
+            }
+        };
+        text = tokio::time::timeout(options.expires_in, applied)
+            .await
+            .context("the invitations have expired")??;
+    }
+    Ok(Report::new(if all.len() == 1 { all.remove(0) } else { all.into() }, text))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0} has not joined and connected yet")]
+struct NotJoined(String);
+
+/// Applies the staged roles of these machines, and says what happened. Fails until all that have no role are connected.
+pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::Result<String> {
+    let (layout, status) = known_nodes(client).await?;
+    let mut is_due = false;
+    for name in names {
+        let node = status.nodes.iter().find(|node| !node.removed && node.machine.as_ref() == Some(name));
+        let node =
+            node.filter(|node| node.role.is_some() || node.is_up).ok_or_else(|| NotJoined(name.clone()))?;
+        is_due |= node.role.is_none() && node.staged_role.is_some();
+    }
+    if !is_due {
+        return Ok("The machines have joined, and no role is staged for them.\n".to_owned());
+    }
+    let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
+    let copies = layout.parameters.replication_factor.unwrap_or(1).max(nodes.min(RECOMMENDED_COPIES));
+    Ok(apply_copies(client, copies, None).await?.text)
+}
+
+pub(crate) async fn roster_info(client: &Client) -> anyhow::Result<RosterInfo> {
+    Ok(read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?)
+}
+
+/// Invites a machine with a gateway, for the token that `seed` gives.
+pub(crate) async fn invite_member(
+    client: &Client,
+    name: &str,
+    registrar: &str,
+    key_file: &Path,
+    seed: [u8; 16],
+) -> anyhow::Result<()> {
     let request = CreateInvitation {
-        name: options.name.clone(),
+        name: name.to_owned(),
+        zone: None,
+        bridge_only: false,
+        witness: false,
+        gateway: true,
+        expires_in_secs: Some(MEMBER_INVITATION_SECS),
+        addresses: vec![registrar.to_owned()],
+        dry_run: true,
+    };
+    let mut signer = Signer::new(client, Some(key_file)).await?;
+    invite_signed(client, &mut signer, create(client, &request).await?.1, seed).await.map(drop)
+}
+
+async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Result<Report> {
+    let request = CreateInvitation {
+        name: name.to_owned(),
         zone: options.zone.clone(),
         bridge_only: options.bridge,
         witness: options.witness,
@@ -93,7 +178,9 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
     let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
         let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         // Checked again: an earlier invitation may have been used during the prompt.
-        let created = invite_signed(client, &mut signer, create(client, &request).await?.1).await?;
+        let created =
+            invite_signed(client, &mut signer, create(client, &request).await?.1, Env::real().random_bytes())
+                .await?;
         let is_member = signer.roster().members().any(|member| member.name == created.name);
         (serde_json::to_value(&created)?, created, is_member)
     } else {
@@ -107,9 +194,10 @@ async fn invite_signed(
     client: &Client,
     signer: &mut Signer,
     plan: CreatedInvitation,
+    seed: [u8; 16],
 ) -> anyhow::Result<CreatedInvitation> {
     let root = signer.roster().authority().root;
-    let token = Token::new(Env::real().random_bytes(), root, plan.registrar.addresses.clone());
+    let token = Token::new(seed, root, plan.registrar.addresses.clone());
     let key = token.key().id();
     let invitation = Invitation {
         key,
@@ -180,7 +268,7 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     let replaced =
         if created.replaces.is_empty() { "" } else { " The earlier token for this name is cancelled." };
     format!(
-        "On {}, {install}run:\n\n  sudo hayloft join {}{option}\n\nThe token admits one machine and expires at {}. Send it \
+        "On {}, {install}run:\n\n  sudo hayloft join {}{option}\n\nIn a container, set HAYLOFT_JOIN_TOKEN to that token. The token admits one machine and expires at {}. Send it \
          privately.{replaced}\nThe machine will contact {} at {}.\n\n{witness}{trust}\n{}",
         shown(&created.name),
         shown(created.token.as_deref().unwrap_or_default()),

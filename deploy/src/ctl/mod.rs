@@ -4,6 +4,7 @@
 
 mod apply;
 mod bucket;
+mod bucket_key;
 mod bucket_text;
 mod document;
 mod encryption;
@@ -15,7 +16,7 @@ mod key;
 mod layout;
 mod layout_init;
 mod layout_text;
-mod machines;
+pub(crate) mod machines;
 mod node;
 mod operate;
 mod origin;
@@ -39,8 +40,10 @@ use table::shown;
 
 use crate::client::{Client, read};
 use crate::cluster_file::ClusterFile;
+use crate::local;
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use hayloft_common::config::{EnvVars, Secret, read_secret_file};
+use hayloft_common::config::{EnvVars, GatewayConfig, Secret, StorageConfig, read_secret_file};
 use hayloft_proto::admin::{ClusterHealth, Endpoint, HealthStatus};
 use std::path::{Path, PathBuf};
 
@@ -83,16 +86,30 @@ impl Connection {
         self.ca_cert.clone().or(variable.map(PathBuf::from))
     }
 
-    /// A client for what the options say, then the cluster file, then the variables of the environment.
+    /// A client for what the options say, then the cluster file, then the variables of the environment, then this machine's server.
     pub fn client(&self) -> anyhow::Result<Client> {
-        let (url, token) =
-            self.resolve(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?;
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let (url, token) = self.resolve(&variable)?;
         let ca_cert = self.ca_cert();
-        Ok(match token.map_or_else(|| default_token(&url, Path::new(DEFAULT_TOKEN_FILE)), Ok) {
+        let is_local =
+            self.admin_url.is_none() && self.cluster.is_none() && variable("HAYLOFT_ADMIN_URL").is_none();
+        if let Some(dir) = is_local.then(local::server_dir).flatten() {
+            local::await_start(&dir);
+            return server_client(&dir, token.as_ref());
+        }
+        let mut client = match token.map_or_else(|| default_token(&url, Path::new(DEFAULT_TOKEN_FILE)), Ok) {
             Ok(token) => Client::new(&url, Some(&token), ca_cert.as_deref())?,
             // Not an error yet: `health` needs no token.
             Err(reason) => Client::new(&url, None, ca_cert.as_deref())?.without_token_because(reason),
-        })
+        };
+        client.s3_url = match &self.cluster {
+            Some(file) => ClusterFile::read(file)?.s3.endpoints.into_iter().next(),
+            None if is_local => GatewayConfig::open(&Path::new("/").join(local::GATEWAY_CONFIG))
+                .ok()
+                .map(|gateway| s3_url(&gateway.config)),
+            None => None,
+        };
+        Ok(client)
     }
 
     /// Address and token. The environment comes last: an option of this very call must win.
@@ -121,6 +138,42 @@ impl Connection {
     }
 }
 
+/// A client of the gateway in a server's directory, or of its storage node if it has none.
+fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
+    let url = |bind: Option<&str>| {
+        bind.map(|bind| format!("http://{}", local::from_this_machine(bind)))
+            .context("the server has no admin port: set admin.api_bind_addr")
+    };
+    let (gateway, storage) = (dir.join(local::GATEWAY_CONFIG), dir.join(local::STORAGE_CONFIG));
+    if gateway
+        .try_exists()
+        .with_context(|| format!("cannot read {}: run this command as the server's user", dir.display()))?
+    {
+        let config = GatewayConfig::open(&gateway)?.config;
+        let mut client = Client::new(
+            &url(config.admin.api_bind_addr.as_deref())?,
+            token.or(config.admin.admin_token()),
+            None,
+        )?;
+        client.s3_url = Some(s3_url(&config));
+        return Ok(client);
+    }
+    anyhow::ensure!(storage.exists(), "no server has been set up in {} yet: see its log", dir.display());
+    let mut client =
+        Client::new(&url(StorageConfig::open(&storage)?.config.admin.api_bind_addr.as_deref())?, None, None)?;
+    client.is_storage_node = true;
+    Ok(client)
+}
+
+fn s3_url(config: &GatewayConfig) -> String {
+    let s3 = &config.s3_api;
+    let address = local::from_this_machine(&s3.api_bind_addr);
+    let port = address.rsplit(':').next().unwrap_or_default();
+    let named = s3.acme_names.first().map(|name| format!("https://{name}:{port}"));
+    let scheme = if s3.tls_cert.is_some() { "https" } else { "http" };
+    s3.public_url.clone().or(named).unwrap_or_else(|| format!("{scheme}://{address}"))
+}
+
 /// The token of this machine's gateway, or why there is none. It is never sent to another address.
 fn default_token(url: &str, file: &Path) -> Result<Secret, String> {
     if ![DEFAULT_URL, "http://localhost:3903", "http://[::1]:3903"].contains(&url.trim_end_matches('/')) {
@@ -145,7 +198,7 @@ pub enum Command {
     Events(events::EventOptions),
     /// Invite a machine: print the command with which it joins the cluster
     #[command(
-        after_help = "Examples:\n  hayloft invite lyon\n  hayloft invite nice --gateway\n  hayloft invite vps --bridge"
+        after_help = "Examples:\n  hayloft invite lyon\n  hayloft invite lyon nantes --apply\n  hayloft invite nice --gateway\n  hayloft invite vps --bridge"
     )]
     Invite(machines::Invite),
     /// Cut a machine off from the cluster for good, or cancel an unused invitation. Removing a gateway rotates the keys
@@ -202,7 +255,7 @@ pub enum Command {
     /// Manage buckets, their settings and access to them
     #[command(
         subcommand,
-        after_help = "Examples:\n  hayloft bucket create photos\n  hayloft bucket allow photos --read --write --key phone\n  \
+        after_help = "Examples:\n  hayloft bucket create photos --with-key\n  hayloft bucket allow photos --read --write --key phone\n  \
             hayloft bucket create backups --protect 30d\n  hayloft bucket set-quotas photos --max-size 500GB"
     )]
     Bucket(bucket::BucketCommand),
@@ -227,6 +280,17 @@ pub enum Command {
 /// Runs a command.
 pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
     match command {
+        Command::Status if client.is_storage_node => {
+            let report = health(client, &Health { quiet: false, strict: false }).await?;
+            let text = format!(
+                "Storage node: {}The status of the cluster is shown on a gateway's machine.\n",
+                report.text
+            );
+            Ok(Report { text, ..report })
+        }
+        _ if client.is_storage_node && !matches!(command, Command::Health(_)) => {
+            anyhow::bail!("this machine runs only a storage node: run this command on a gateway's machine")
+        }
         Command::Status => status::run(client).await,
         Command::Health(options) => health(client, options).await,
         Command::Events(options) => events::run(client, options).await,

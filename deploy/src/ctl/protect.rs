@@ -9,8 +9,7 @@ use clap::Args;
 use hayloft_common::config::size::{TimeUnit, format_duration, parse_whole};
 use hayloft_common::date::{read_iso, write_iso};
 use hayloft_proto::admin::{
-    BucketInfo, BucketKeyPermissions, BucketPermissions, DeletedObjects, Endpoint, KeyInfo, KeySettings,
-    RestoreObjects, RestoredObjects, UpdateBucket,
+    BucketInfo, DeletedObjects, Endpoint, RestoreObjects, RestoredObjects, UpdateBucket,
 };
 use serde_json::{Value, json};
 
@@ -94,6 +93,7 @@ pub(super) async fn protect(
     name: &str,
     bucket: &BucketInfo,
     days: u32,
+    shows_settings: bool,
 ) -> anyhow::Result<Report> {
     let id = bucket.id.to_string();
     if let Err(error) = set_up(client, name, &id, days).await {
@@ -103,13 +103,7 @@ pub(super) async fn protect(
         })?;
         return Err(error.context("the bucket could not be protected, and was deleted again"));
     }
-    let settings = KeySettings { name: Some(name.to_owned()), ..KeySettings::default() };
-    let json = client.post(Endpoint::CreateKey, &[], &settings).await?;
-    let key: KeyInfo = read(Endpoint::CreateKey, &json)?;
-    let permissions = BucketPermissions { read: true, write: true, owner: false };
-    let access_key_id = key.access_key_id.clone();
-    let allow = BucketKeyPermissions { bucket_id: bucket.id, access_key_id, permissions };
-    client.post(Endpoint::AllowBucketKey, &[], &allow).await?;
+    let (json, key) = super::bucket_key::create(client, name, bucket).await?;
     let text = format!(
         "Bucket {name} created (id {id}). Deleted and overwritten objects can be restored for {days} days:\n\
          `hayloft bucket restore {name} --at TIME`.\n\n\
@@ -118,6 +112,14 @@ pub(super) async fn protect(
         key.access_key_id,
         key.secret_access_key.as_deref().unwrap_or("(not shown)"),
     );
+    let text = if shows_settings {
+        format!(
+            "# Bucket {name} is created, with a key. Deleted and overwritten objects can be restored for {days} days.\n{}",
+            super::bucket_key::settings(client, name, &key)
+        )
+    } else {
+        text
+    };
     Ok(Report::new(json!({"bucket": bucket, "key": json}), text))
 }
 

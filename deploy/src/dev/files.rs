@@ -10,12 +10,3 @@ pub(super) fn write_if_missing(path: &Path, content: &[u8]) -> anyhow::Result<()
     }
     write_private(path, content)
 }
-
-pub(super) fn remove_if_there(path: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
-}

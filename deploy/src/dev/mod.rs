@@ -14,40 +14,18 @@ mod provision;
 mod roster;
 mod settings;
 
-use files::{remove_if_there, write_if_missing};
+use files::write_if_missing;
 pub use options::Options;
 
-use crate::cluster_file::{AdminAccess, ClusterFile, Front, K2vAccess, Process, S3Access, write_private};
+use crate::cluster_file::{
+    AdminAccess, ClusterFile, Front, K2vAccess, Process, S3Access, remove_if_there, write_private,
+};
+use crate::supervisor::{self, Fleet, Stop};
 use anyhow::Context as _;
 use hayloft_common::env::Env;
 use plan::{Node, Role, State};
-use process::Fleet;
 use std::path::{Path, PathBuf};
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
-/// The signals that end the cluster.
-struct Stop {
-    signals: [Signal; 3],
-}
-
-impl Stop {
-    fn new() -> std::io::Result<Self> {
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-        let [interrupt, terminate, hangup] = kinds.map(signal);
-        Ok(Self { signals: [interrupt?, terminate?, hangup?] })
-    }
-
-    async fn wait(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.signals;
-        // Biased: any of them ends the wait, the order does not matter.
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
-        }
-    }
-}
+use tokio::signal::unix::SignalKind;
 
 /// Runs the cluster until a signal comes.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
@@ -55,7 +33,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let env = Env::real();
     let dir = prepare_dir(&options.dir)?;
     let _lock = lock(&dir)?;
-    process::stop_leftovers(&dir).await?;
+    supervisor::stop_leftovers(&dir).await?;
     let file = options.json.as_ref().map(std::path::absolute).transpose().context("--json")?;
     for stale in file.iter().chain([&dir.join("cluster.json")]) {
         remove_if_there(stale)?;
@@ -67,8 +45,8 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
             "--clock-offset-ms: there is no daemon `{name}`"
         );
     }
-    let mut stop = Stop::new()?;
-    let mut fleet = Fleet::new(&env, &dir);
+    let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
+    let mut fleet = Fleet::new(&env, Some(dir.join("pids.json")));
     // Biased: a signal comes first; `serve` is dropped, which leaves the daemons to `stop`.
     let outcome = tokio::select! {
         biased;
@@ -99,7 +77,7 @@ async fn serve(
     announce_fronts(state, dir)?;
     for node in &state.nodes {
         let offset = options.clock_offsets.iter().find(|(name, _)| *name == node.name).map(|(_, ms)| *ms);
-        fleet.start(node, options.log.as_deref(), offset)?;
+        process::start(fleet, node, dir, options.log.as_deref(), offset)?;
     }
     provision::make_ready(fleet, state, &ids, dir).await?;
     let cluster = describe(fleet, state, &ids, dir)?;
@@ -109,7 +87,7 @@ async fn serve(
     let recovery_key = state.is_encrypted().then(|| roster::recovery_key_file(dir));
     println!("{}", settings::show(&cluster, dir, recovery_key.as_deref()));
     loop {
-        fleet.report_exit().await;
+        eprintln!("{}\nThe other daemons keep running.", fleet.next_exit().await.1);
     }
 }
 

@@ -3,8 +3,9 @@
 //! Every step looks first at what is there, so that a start that was interrupted is continued by the next.
 
 use super::plan::{CAPACITY, Key, Node, State};
-use super::process::{Fleet, daemon};
+use super::process::daemon;
 use crate::client::{Client, ClientError, read};
+use crate::supervisor::Fleet;
 use anyhow::Context as _;
 use hayloft_common::config::Secret;
 use hayloft_common::id::NodeId;

@@ -38,6 +38,10 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     check_founder(options, &installer)?;
     let is_new = installer.machine.daemons().len() < 2;
     if is_new {
+        anyhow::ensure!(
+            installer.address().is_some() || installer.machine.node.config.is_some(),
+            "a new cluster needs --address: the DNS name or IP address at which the other sites will reach this machine"
+        );
         create(options, &mut installer)?;
     }
     files::remove(&installer.machine.paths.unfinished_cluster())?;
@@ -84,12 +88,8 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
     }
 }
 
-fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
+pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let address = installer.address();
-    anyhow::ensure!(
-        address.is_some() || installer.machine.node.config.is_some(),
-        "a new cluster needs --address: the DNS name or IP address at which the other sites will reach this machine"
-    );
     let plan = installer.plan(BOTH, &[])?;
     let roster = if let Some(roster) = installer.machine.roster.clone() {
         installer.make_keys(&plan)?;
@@ -168,7 +168,7 @@ fn save_pending(installer: &mut Installer<'_>, text: &str) -> anyhow::Result<()>
 }
 
 /// The layout of a cluster that has this machine alone.
-struct FirstLayout {
+pub(super) struct FirstLayout {
     client: Client,
     node: NodeId,
     role: NodeRole,
@@ -176,7 +176,12 @@ struct FirstLayout {
 }
 
 impl FirstLayout {
-    fn pending(options: &InitOptions, machine: &Machine) -> anyhow::Result<Option<Self>> {
+    /// Applies it through `client`, unless the cluster has a layout.
+    pub(super) async fn apply(&self, client: &Client) -> anyhow::Result<()> {
+        apply(client, self.node, &self.role, self.plan_for).await
+    }
+
+    pub(super) fn pending(options: &InitOptions, machine: &Machine) -> anyhow::Result<Option<Self>> {
         let file = machine.paths.first_layout();
         let Some(text) = files::read_text(&file)? else { return Ok(None) };
         let mut saved = text.split_whitespace();
@@ -212,7 +217,13 @@ async fn start_with_layout(
         if is_left_to_user && (is_new || local_api::retry(START_WAIT, answers).await.is_err()) {
             return Ok(false);
         }
-        local_api::retry(LAYOUT_TIMEOUT, async || apply(client, *node, role, *plan_for).await)
+        let serves = async || {
+            apply(client, *node, role, *plan_for).await?;
+            let (health, said) = client.health().await?;
+            anyhow::ensure!(health.is_success(), "the gateway is not ready: {said}");
+            Ok(())
+        };
+        local_api::retry(LAYOUT_TIMEOUT, serves)
             .await
             .context(
                 "cannot apply the first layout; check the logs of both daemons, then repeat this command",
@@ -230,7 +241,7 @@ async fn start_with_layout(
     Ok(is_applied)
 }
 
-/// Succeeds once the cluster has a layout and serves requests.
+/// Succeeds once the cluster has a layout.
 async fn apply(client: &Client, id: NodeId, role: &NodeRole, plan_for: Option<u16>) -> anyhow::Result<()> {
     let status = local_api::status(client).await?;
     anyhow::ensure!(
@@ -254,8 +265,6 @@ async fn apply(client: &Client, id: NodeId, role: &NodeRole, plan_for: Option<u1
             .await?;
         client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
     }
-    let (health, said) = client.health().await?;
-    anyhow::ensure!(health.is_success(), "the gateway is not ready: {said}");
     Ok(())
 }
 

@@ -143,7 +143,7 @@ impl<'a> Installer<'a> {
             node_bind = Some(ports.rpc.to_string());
         }
         if plan.sets_up_gateway {
-            let local = node_bind.as_deref().map(network::from_this_machine);
+            let local = node_bind.as_deref().map(crate::local::from_this_machine);
             let peers: Vec<String> = local.into_iter().chain(peers.iter().cloned()).collect();
             let gateway = config::Gateway { zone, s3: ports.s3, admin: ports.admin, peers: &peers };
             texts.push((Kind::Gateway, gateway.text(paths)));

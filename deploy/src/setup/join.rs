@@ -86,7 +86,7 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<Token> {
 }
 
 /// UTF-8, or the UTF-16 that Windows PowerShell writes.
-fn decode(bytes: &[u8]) -> String {
+pub(crate) fn decode(bytes: &[u8]) -> String {
     let Some(rest) = bytes.strip_prefix(b"\xff\xfe") else {
         return String::from_utf8_lossy(bytes).into_owned();
     };

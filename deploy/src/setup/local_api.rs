@@ -1,8 +1,8 @@
 //! Reaches the admin ports of this machine's daemons, and waits for daemons that are starting.
 
-use super::network::from_this_machine;
 use crate::client::{Client, ClientError, read};
 use crate::ctl::Connection;
+use crate::local::from_this_machine;
 use anyhow::Context as _;
 use hayloft_common::config::GatewayConfig;
 use hayloft_proto::admin::{ClusterStatus, Endpoint};

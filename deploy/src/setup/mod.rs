@@ -22,8 +22,13 @@ mod paths;
 mod recover;
 mod services;
 mod survivors;
+pub(crate) mod unattended;
 
+pub(crate) use join::decode as decode_text;
 pub(crate) use local_api::url as local_url;
+pub(crate) use names::{from_host, parse_name, parse_zone};
+pub(crate) use network::{Address, DEFAULT_RPC_PORT, all_interfaces};
+pub(crate) use options::parse_capacity;
 pub(crate) use paths::config_files;
 
 use crate::ctl::{Connection, Report};

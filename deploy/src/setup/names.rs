@@ -9,7 +9,7 @@ fn is_allowed(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')
 }
 
-pub(super) fn parse_name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     if text.len() <= MAX_NAME
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(is_allowed)
@@ -22,7 +22,7 @@ pub(super) fn parse_name(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn parse_zone(text: &str) -> Result<String, String> {
+pub(crate) fn parse_zone(text: &str) -> Result<String, String> {
     if !text.is_empty() && text == zone_for_roster(text) {
         Ok(text.to_owned())
     } else {
@@ -38,7 +38,7 @@ pub(super) fn zone_for_roster(zone: &str) -> String {
 }
 
 /// A valid name from the first label of a host name.
-pub(super) fn from_host(host: &str) -> String {
+pub(crate) fn from_host(host: &str) -> String {
     let label =
         host.split('.').next().unwrap_or(host).trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
     let name: String = label.chars().map(|c| if is_allowed(c) { c } else { '-' }).take(MAX_DERIVED).collect();

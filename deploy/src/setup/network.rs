@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
-pub(super) const DEFAULT_RPC_PORT: u16 = 3901;
+pub(crate) const DEFAULT_RPC_PORT: u16 = 3901;
 /// The registrar sends the nonce before its reply, so the nonce is normally there already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// For one connection, so that a silent one from somebody else does not hide the probe.
@@ -18,7 +18,7 @@ const PROBE_READ: Duration = Duration::from_millis(500);
 
 /// A `HOST[:PORT]` from the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(crate) struct Address {
     /// An IPv6 address has brackets.
     host: String,
     port: Option<u16>,
@@ -55,13 +55,17 @@ impl Address {
         self.port.filter(|port| *port >= 1024)
     }
 
-    pub(super) fn with_default_port(&self, port: u16) -> String {
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
+    pub(crate) fn with_default_port(&self, port: u16) -> String {
         format!("{}:{}", self.host, self.port.unwrap_or(port))
     }
 }
 
 /// `::` if this machine has IPv6 sockets and they also accept IPv4.
-pub(super) fn all_interfaces() -> IpAddr {
+pub(crate) fn all_interfaces() -> IpAddr {
     let is_dual_stack =
         std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.starts_with(b"0"));
     if is_dual_stack { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
@@ -93,14 +97,6 @@ pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()>
         }
     }
     Ok(())
-}
-
-/// Where a process on this machine reaches a daemon that listens on `bind`.
-pub(super) fn from_this_machine(bind: &str) -> String {
-    match bind.parse::<SocketAddr>() {
-        Ok(address) if address.ip().is_unspecified() => format!("127.0.0.1:{}", address.port()),
-        _ => bind.to_owned(),
-    }
 }
 
 pub(super) fn is_loopback(address: &str) -> bool {
@@ -164,6 +160,7 @@ impl PortTest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::local::from_this_machine;
     use std::io::Write as _;
 
     #[test]

@@ -148,7 +148,7 @@ pub struct RecoverOptions {
     pub(super) machine: MachineOptions,
 }
 
-fn parse_capacity(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_capacity(text: &str) -> Result<u64, String> {
     match parse_size(text) {
         Ok(size) if size < MIN_CAPACITY => {
             Err("the capacity must be at least 10M. A number without a unit means bytes: write 500G or 2T"

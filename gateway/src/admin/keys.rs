@@ -74,11 +74,12 @@ impl Admin {
     }
 
     pub(super) async fn import_key(&self, import: ImportKey) -> Result<KeyInfo, AdminError> {
-        for (what, text) in
-            [("accessKeyId", &import.access_key_id), ("secretAccessKey", &import.secret_access_key)]
-        {
-            if !KeyId::is_possible(text) {
-                return Err(AdminError::bad(format!("`{what}` must be 3 to 128 letters, digits or _-+/=.")));
+        for (what, is_valid) in [
+            ("accessKeyId", KeyId::is_possible(&import.access_key_id)),
+            ("secretAccessKey", KeyId::is_possible_secret(&import.secret_access_key)),
+        ] {
+            if !is_valid {
+                return Err(AdminError::bad(format!("`{what}` is not valid: {}", KeyId::RULES)));
             }
         }
         let new = NewKey { name: import.name.unwrap_or_default(), ..NewKey::default() };

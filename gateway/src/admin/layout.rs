@@ -187,9 +187,10 @@ impl Admin {
         &self,
         request: SkipDeadNodes,
     ) -> Result<SkippedDeadNodes, AdminError> {
-        self.refresh_usage(&self.membership.cluster().layout()).await;
-        let at_risk = |dead: &_| super::health::partitions_lost_without(&self.monitor.facts(), dead);
-        let skipped = self.layout.skip_dead(request.version, request.allow_missing_data, at_risk).await?;
+        let skipped = self
+            .layout
+            .skip_dead(request.version, request.allow_missing_data, self.monitor.losses().await)
+            .await?;
         let names: Vec<String> = skipped.nodes.iter().map(|node| self.name_of(*node)).collect();
         let mut message = vec![format!(
             "The change to version {} no longer waits for {}.",

@@ -442,6 +442,9 @@ impl Admin {
         use hayloft_proto::admin::HealthStatus::{Degraded, Healthy, Unavailable};
         let health = self.monitor.health();
         let (status, text) = match health.status {
+            Healthy | Degraded if self.monitor.is_held() => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable: keys and buckets are being created\n")
+            }
             Healthy => (StatusCode::OK, "healthy: every copy is serving\n"),
             Degraded => (StatusCode::OK, "degraded: every partition has a quorum, but there are problems\n"),
             Unavailable if health.partitions == 0 && health.connected_nodes == 0 => {

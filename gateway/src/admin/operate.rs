@@ -13,6 +13,7 @@ use hayloft_proto::admin::{
     ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker, WorkerLastError, WorkerState,
 };
 use hayloft_proto::body::Body;
+use hayloft_proto::fanout::FanoutError;
 use hayloft_proto::fetch::{self, Length};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
@@ -266,11 +267,26 @@ impl Admin {
     async fn refuse_readable(&self, hash: Hash) -> Result<(), AdminError> {
         let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
-        if fetch::block(self.membership.cluster(), hash, length, None, open).await.is_err() {
-            return Ok(());
-        }
-        Err(AdminError::bad(format!(
-            "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
+        let cluster = self.membership.cluster();
+        let layout = cluster.layout();
+        let is_given_up = |node: NodeId| {
+            cluster.pool().trust().role_of(node).is_err() || !layout.newest().roles.contains_key(&node)
+        };
+        let unanswered = match fetch::block(cluster, hash, length, None, open).await {
+            Ok(_) => {
+                return Err(AdminError::bad(format!(
+                    "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
+                )));
+            }
+            Err(FanoutError::NoQuorum { errors, .. }) => {
+                let silent = errors.iter().find(|(node, error)| !error.is_bad_copy() && !is_given_up(*node));
+                let Some((node, error)) = silent else { return Ok(()) };
+                format!("node {} did not answer ({error})", self.name_of(*node))
+            }
+            Err(error) => error.to_string(),
+        };
+        Err(AdminError::unavailable(format!(
+            "nothing was purged, because block {hash} may still exist: {unanswered}. Bring the node back, or first take it out of the layout"
         )))
     }
 

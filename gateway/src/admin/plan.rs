@@ -1,13 +1,13 @@
 //! PlanCluster: capacity planning for given sites, or for the zones of the cluster.
 
-use super::health::Facts;
+use super::health::{Facts, indispensable_zone};
 use super::{Admin, AdminError};
 use hayloft_common::plan::{self, Plan, PlanRequest, PlanSite, Scheme};
 use std::collections::BTreeMap;
 
 impl Admin {
     pub(super) async fn plan(&self, mut request: PlanRequest) -> Result<Plan, AdminError> {
-        let mut current = Vec::new();
+        let (mut current, mut sole_site) = (Vec::new(), None);
         if request.sites.is_empty() {
             self.membership.round().await;
             self.monitor.poll_nodes().await;
@@ -19,10 +19,14 @@ impl Admin {
             }
             request.sites = sites(&facts);
             current = Scheme::of_layout(facts.layout.newest());
+            sole_site = indispensable_zone(&facts).map(|(zone, what)| (zone.to_owned(), what));
         }
         let planned = self.membership.cluster().env().run_blocking(move || plan::plan(&request)).await;
         let planned = planned.map_err(|_| AdminError::unavailable("the gateway is stopping"))?;
-        let plan = planned.map_err(|error| AdminError::bad(error.to_string()))?;
+        let mut plan = planned.map_err(|error| AdminError::bad(error.to_string()))?;
+        if let Some((site, what)) = sole_site {
+            plan.depend_on(&site, what);
+        }
         Ok(Plan { current, ..plan })
     }
 }

@@ -268,16 +268,30 @@ impl Blocks {
         blocks: Vec<BlockEntry>,
     ) -> Result<Referred, DomainError> {
         let since = Moment::now(&self.rows.env);
-        let manifest = async {
-            if blocks.len() > MAX_ROW_BLOCKS {
-                self.write_manifest(referrer.version, &blocks).await?;
-            }
-            Ok(())
-        };
+        let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
         let mut referred = Referred { blocks, since };
         self.put_again(referrer, &mut referred, lacking).await?;
         Ok(referred)
+    }
+
+    /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
+    /// those were, so no block is read or moved, and a lost one is no obstacle.
+    pub(crate) async fn inherit(
+        &self,
+        referrer: Referrer<'_>,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        let references = async { Ok(self.write_references(referrer, blocks, Refer::Renewal).await?) };
+        tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
+    }
+
+    async fn write_manifest_if_long(
+        &self,
+        version: VersionId,
+        blocks: &[BlockEntry],
+    ) -> Result<(), DomainError> {
+        if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
     }
 
     /// As [`Blocks::adopt`], for a version about to be committed instead of another one.

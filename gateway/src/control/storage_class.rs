@@ -83,18 +83,14 @@ impl Control {
         self.class_under(&settings, requested)
     }
 
-    /// As [`Control::class_of_new`]. While coding is off, the bucket's default is ignored, so that uploads keep working.
+    /// As [`Control::class_of_new`]. While coding is off, every new object is of the standard class, so that uploads keep working.
     pub(crate) fn class_under(
         &self,
         settings: &Settings,
         requested: Option<StorageClass>,
     ) -> Result<StorageClass, DomainError> {
         let class = requested.map_or_else(|| settings.default_class(), Ok)?;
-        match requested {
-            _ if class.is_standard() || self.has_coding() => Ok(class),
-            Some(_) => Err(DomainError::CodingDisabled),
-            None => Ok(StorageClass::Standard),
-        }
+        Ok(if self.has_coding() { class } else { StorageClass::Standard })
     }
 
     /// Sets a bucket's default class. `convert_existing` also starts a conversion of all its versions, or restarts it. Setting

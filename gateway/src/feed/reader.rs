@@ -6,6 +6,7 @@ use super::client::{Feed, highest, read_object};
 use super::page::{self, Merged};
 use crate::error::DomainError;
 use crate::store::feed::{Wake, Watch};
+use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::schema::feed::{Cursor, Event, Marks};
 use hayloft_common::schema::{TableId, place_of};
@@ -24,6 +25,11 @@ const BLOCKED_PAGE_EVENTS: u32 = 16;
 const PACE: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
+/// The bounds of what [`Backoff`] adds to the seal delay, and for how long.
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(8);
+const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
+const REMEMBERED_CHANGES: usize = 256;
 /// An idle reader reads after this many quiet waits, to notice a feed that was closed.
 const QUIET_WAITS: usize = 2;
 
@@ -68,6 +74,35 @@ impl Sightings {
     }
 }
 
+/// Lengthens the seal delay for a writer whose events reach one node much later than another. The reader would otherwise see each of them on
+/// the first node, and seal it on the second before it arrives there. Such a writer announces the same change again and again.
+#[derive(Debug, Default)]
+struct Backoff {
+    recent: VecDeque<(Stamp, Hash)>,
+    extra: Duration,
+    until: Duration,
+}
+
+impl Backoff {
+    fn note(&mut self, now: Duration, stamp: Stamp, key: &str) {
+        let change = (stamp, Hash::of(key.as_bytes()));
+        let repeats = self.recent.iter().filter(|seen| **seen == change).count();
+        // One repetition is normal: it follows any late event.
+        if repeats > 1 {
+            let doubled = 2 * self.extra(now);
+            (self.extra, self.until) = (doubled.clamp(MIN_BACKOFF, MAX_BACKOFF), now + BACKOFF_LIFETIME);
+        }
+        if self.recent.len() == REMEMBERED_CHANGES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(change);
+    }
+
+    fn extra(&self, now: Duration) -> Duration {
+        if now < self.until { self.extra } else { Duration::ZERO }
+    }
+}
+
 pub struct Reader {
     feed: Arc<Feed>,
     shard: Shard,
@@ -75,6 +110,7 @@ pub struct Reader {
     /// The highest that any node has reported.
     marks: Marks,
     sightings: Sightings,
+    backoff: Backoff,
     is_blocked: bool,
     /// When the last read began. `None` if the next one need not wait.
     read_at: Option<Duration>,
@@ -97,6 +133,7 @@ impl Reader {
             cursor,
             marks: Marks::default(),
             sightings,
+            backoff: Backoff::default(),
             is_blocked: false,
             read_at: None,
             watch,
@@ -130,7 +167,8 @@ impl Reader {
     }
 
     fn request(&self, now: Duration) -> ReadEvents {
-        let sealed = self.marks.sealed.max(self.sightings.as_of(now, *self.feed.seal_delay.lock()));
+        let delay = *self.feed.seal_delay.lock() + self.backoff.extra(now);
+        let sealed = self.marks.sealed.max(self.sightings.as_of(now, delay));
         // Raised only when necessary, because a slow writer can then no longer refuse its write.
         let overdue = if self.is_blocked { self.sightings.as_of(now, RESOLVE_DELAY) } else { 0 };
         let raise = Marks { sealed, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
@@ -153,6 +191,9 @@ impl Reader {
         let Merged { events, end, is_blocked, minority } = page::merge(&request, &pages)?;
         for (key, node) in minority {
             self.spread(&key, node).await?;
+        }
+        for event in &events {
+            self.backoff.note(began, event.stamp, &event.change.key);
         }
         self.is_blocked = is_blocked;
         let has_backlog =

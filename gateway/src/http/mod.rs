@@ -4,6 +4,7 @@
 //! Knows nothing of signatures, buckets' contents or quorums. All but `server`, `tls`, `io` and `body`
 //! is made of plain functions.
 
+pub mod access_log;
 mod backpressure;
 pub mod body;
 pub mod client;

@@ -4,6 +4,7 @@
 //! `x-amz-request-id` and a date on each answer, a span and one report to the [`Observer`] per request, and
 //! a shutdown that lets requests finish. What a request means is the [`Handler`]'s business.
 
+use super::access_log::{self, AccessLog, Details, Record};
 use super::backpressure::Backpressure;
 use super::body::{self, ReadToEnd, RequestBody, ResponseBody};
 use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
@@ -63,6 +64,7 @@ pub struct ServerConfig {
     pub stall_timeout: Duration,
     /// How long requests may go on after shutdown began.
     pub shutdown_grace: Duration,
+    pub access_log: Option<Arc<AccessLog>>,
 }
 
 impl ServerConfig {
@@ -79,6 +81,7 @@ impl ServerConfig {
             idle_timeout: Duration::from_mins(2),
             stall_timeout: Duration::from_mins(1),
             shutdown_grace: Duration::from_secs(30),
+            access_log: None,
         }
     }
 }
@@ -385,6 +388,7 @@ async fn serve_request(
             bytes_sent: 0,
             bytes_received: 0,
         },
+        record: config.access_log.as_ref().map(|_| access_record(&parts, &info)),
         read: ReadToEnd::default(),
         _slot: info.slot.clone(),
         _active: active,
@@ -417,7 +421,7 @@ async fn serve_request(
         let has_body = is_http_1 && !read_to_end.get();
         tokio::select! {
             biased; // The watch only runs timers.
-            response = shared.handler.handle(request, info).instrument(span.clone()) => response,
+            response = access_log::with_record(report.record.clone(), shared.handler.handle(request, info)).instrument(span.clone()) => response,
             never = Backpressure::new(&connection, accepts_interim).watch(&read_to_end, &socket), if has_body => match never {},
         }
     } else {
@@ -451,6 +455,16 @@ async fn serve_request(
     response.map(|inner| TrackedBody { inner, report })
 }
 
+fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
+    let user_agent = parts
+        .headers
+        .get(header::USER_AGENT)
+        .map(|agent| String::from_utf8_lossy(agent.as_bytes()).into_owned());
+    let (request_id, client) = (info.id.clone(), info.peer.clone());
+    let (method, path) = (parts.method.to_string(), parts.uri.path().to_owned());
+    Record::new(Details { request_id, client, method, path, user_agent, ..Details::default() }.into())
+}
+
 /// Bytes of a request's head, about as sent in HTTP/1.1.
 fn head_bytes(parts: &http::request::Parts) -> usize {
     let uri = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
@@ -462,6 +476,7 @@ struct Report {
     shared: Arc<Shared>,
     began: Duration,
     finished: Finished,
+    record: Option<Record>,
     read: ReadToEnd,
     _slot: Slot, // Held until the answer is sent, if the handler does not give it away.
     _active: Active,
@@ -472,6 +487,9 @@ impl Drop for Report {
         self.finished.bytes_received = self.read.bytes();
         self.finished.duration = self.shared.env.now().saturating_sub(self.began);
         self.shared.observer.finished(&self.finished);
+        if let Some((log, record)) = self.shared.config.access_log.as_ref().zip(self.record.as_ref()) {
+            log.add(self.shared.env.wall_millis(), &self.finished, record);
+        }
     }
 }
 

@@ -168,7 +168,8 @@ impl Objects {
             data => {
                 let blocks = self.all_blocks(&source, data).await?;
                 let referrer = Referrer { version: id, owner: &owner(bucket, key), class: version.class() };
-                data_of(self.blocks.adopt(referrer, blocks).await?.blocks)
+                self.blocks.inherit(referrer, &blocks).await?;
+                data_of(blocks)
             }
         };
         let detail = Some(Box::new(ObjectDetail { data, ..old.clone() }));

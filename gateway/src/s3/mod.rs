@@ -44,10 +44,10 @@ use crate::auth::{Payload, PublicUrl};
 use crate::authorize::Requester;
 use crate::domain::Gateway;
 use crate::front::{Accepted, Api, ErrorContext, Front, Head};
-use crate::http::percent;
 use crate::http::query::Query;
 use crate::http::server::RequestInfo;
 use crate::http::vhost;
+use crate::http::{access_log, percent};
 use crate::offline::BucketHandler;
 use error::{Code, S3Error, S3Result};
 use futures::future::BoxFuture;
@@ -92,6 +92,10 @@ impl S3 {
     /// Turns a PostObject request into the PutObject request that its form stands for.
     async fn unpack_form(&self, request: &mut S3Request) -> S3Result<form::Reply> {
         let reply = form::unpack(request, &self.config, self.gateway.as_ref()).await?;
+        access_log::note(|logged| {
+            (logged.key, logged.access_key) =
+                (Some(request.object.clone()), request.requester.key_id().map(str::to_owned));
+        });
         request.query = Query::default();
         request.operation =
             &route::route(&Method::PUT, Level::Object, &request.query, &HeaderMap::new())?.operation;
@@ -113,6 +117,14 @@ impl Api for S3 {
 
     fn find(&self, head: &Head) -> S3Result<Asked> {
         let target = Target::of(&head.path, &head.host, self.config.root_domain.as_deref())?;
+        access_log::note(|request| {
+            let named = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
+            (request.bucket, request.key) = (named(&target.bucket), named(&target.object));
+            request.version_id = head.query.get("versionId").map(str::to_owned);
+            let source = head.headers.get("x-amz-copy-source");
+            request.copy_source =
+                source.map(|source| String::from_utf8_lossy(source.as_bytes()).into_owned());
+        });
         let mut headers = None;
         if !head.hoisted.is_empty() {
             hoist(&head.hoisted, headers.insert(head.headers.clone()))?;
@@ -195,6 +207,7 @@ impl Api for S3 {
     }
 
     fn answer(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
+        access_log::note(|request| request.result = Some(error.code.name()));
         error.response(context)
     }
 }

@@ -13,10 +13,10 @@ pub(super) fn requested(headers: &HeaderMap) -> S3Result<Option<StorageClass>> {
 
 pub(super) fn parse(value: &HeaderValue) -> S3Result<StorageClass> {
     match value.as_bytes() {
-        b"STANDARD" => Ok(StorageClass::Standard),
+        // MinIO accepts the other two, and some programs always send them.
+        b"STANDARD" | b"REDUCED_REDUNDANCY" | b"" => Ok(StorageClass::Standard),
         b"STANDARD_IA" => Ok(StorageClass::Coded),
-        b"REDUCED_REDUNDANCY"
-        | b"ONEZONE_IA"
+        b"ONEZONE_IA"
         | b"INTELLIGENT_TIERING"
         | b"GLACIER"
         | b"DEEP_ARCHIVE"

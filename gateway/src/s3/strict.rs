@@ -8,6 +8,21 @@ use super::operation::{Lacking, Operation};
 use super::{encryption, storage_class};
 use http::{HeaderMap, HeaderValue};
 
+/// Headers with which MinIO gives these operations another meaning, and what to do instead.
+const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
+    (
+        "x-amz-meta-snowball-auto-extract",
+        &["PutObject", "CreateMultipartUpload"],
+        "upload the archive's files one by one",
+    ),
+    (
+        "x-minio-force-delete",
+        &["DeleteObject", "DeleteObjects"],
+        "delete each version, as `mc rm --versions` does,",
+    ),
+    ("x-minio-extract", &["GetObject", "HeadObject", "ListObjectsV2"], "download the ZIP file"),
+];
+
 impl Lacking {
     fn names(&self, header: &str) -> bool {
         match self.header.strip_suffix('*') {
@@ -25,6 +40,13 @@ impl Lacking {
 pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let header = name.as_str();
+        if let Some((.., instead)) =
+            MINIO_EXTENSIONS.iter().find(|(name, of, _)| *name == header && of.contains(&operation.name))
+            && value.as_bytes().eq_ignore_ascii_case(b"true")
+        {
+            let text = format_args!("MinIO's header `{header}` ({instead} instead)");
+            return Err(S3Error::not_implemented(text).with("Header", header));
+        }
         let may_ask = header.starts_with("x-amz-") || header.starts_with("if-") || header == "content-range";
         if !may_ask || encryption::is_known(header) {
             continue;

@@ -1,9 +1,9 @@
 //! `hayloft-loadtest sim` and `meta`.
 
-use super::meta;
-use super::options::{Bug, Dishonesty, Encryption, Members, Options, Workload};
+use super::options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Workload};
 use super::report::Report;
 use super::run::simulate;
+use super::{coverage, meta};
 use anyhow::{Context as _, bail};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -47,14 +47,20 @@ pub struct SimArgs {
     /// Run a broken variant, to see that it is found.
     #[arg(long, hide = true)]
     bug: Option<Bug>,
-    /// What clients do: objects, unless a broken variant needs another workload.
+    /// What clients do; drawn from the seed if not given.
     #[arg(long)]
     workload: Option<Workload>,
-    /// Let clients use K2V, too.
+    /// Let clients use K2V, too; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    k2v: Option<bool>,
+    /// How the first layout stores blocks; drawn from the seed if not given.
     #[arg(long)]
-    k2v: bool,
+    redundancy: Option<Redundancy>,
+    /// End with accidents of operators and machines; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    accidents: Option<bool>,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -109,14 +115,17 @@ fn parse_range(text: &str) -> Result<(u64, u64), String> {
 impl SimArgs {
     fn options(&self, seed: u64) -> Options {
         let (nodes, echo) = (self.nodes.map(usize::from), self.verbose > 0);
-        let (bug, workload, k2v) = (self.bug, self.workload, self.k2v);
+        let is_common = self.bug.is_none() && !self.shares && !self.large;
+        let drawn = if is_common { Options::drawn(seed) } else { Options::default() };
         Options {
             seed,
             nodes,
             seconds: self.seconds,
-            bug,
-            workload,
-            k2v,
+            bug: self.bug,
+            workload: self.workload.or(drawn.workload),
+            k2v: self.k2v.unwrap_or(drawn.k2v),
+            redundancy: self.redundancy.unwrap_or(drawn.redundancy),
+            accidents: self.accidents.unwrap_or(drawn.accidents),
             shares: self.shares,
             large: self.large,
             feed: self.feed,
@@ -131,27 +140,7 @@ impl SimArgs {
     }
 
     fn replay(&self, seed: u64) -> String {
-        let seconds = self.seconds.map(|seconds| format!(" --seconds {seconds}")).unwrap_or_default();
-        let nodes = self.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-        let bug = self.bug.map(|bug| format!(" --bug {}", bug.name())).unwrap_or_default();
-        let workload = self.workload.map(|workload| format!(" --workload {}", workload.name()));
-        let workload = workload.unwrap_or_default();
-        let k2v = if self.k2v { " --k2v" } else { "" };
-        let shares = if self.shares { " --shares" } else { "" };
-        let large = if self.large { " --large" } else { "" };
-        let feed = self.feed.map(|feed| format!(" --feed {feed}")).unwrap_or_default();
-        let members =
-            self.members.map(|members| format!(" --members {}", members.name())).unwrap_or_default();
-        let nat = self.nat.map(|nat| format!(" --nat {nat}")).unwrap_or_default();
-        let thin = self.thin.map(|thin| format!(" --thin {thin}")).unwrap_or_default();
-        let encryption =
-            self.encryption.map(|mode| format!(" --encryption {}", mode.name())).unwrap_or_default();
-        let dishonest =
-            self.dishonest.map(|what| format!(" --dishonest {}", what.name())).unwrap_or_default();
-        let recovery = if self.recovery { " --recovery" } else { "" };
-        format!(
-            "hayloft-loadtest sim --seed {seed}{seconds}{nodes}{bug}{workload}{k2v}{shares}{large}{feed}{members}{nat}{thin}{encryption}{dishonest}{recovery}"
-        )
+        format!("hayloft-loadtest sim {}", self.options(seed).arguments())
     }
 }
 
@@ -190,6 +179,9 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
             done.took.as_secs_f64() / 3600.0,
             done.seeds as f64 / real
         );
+        if !args.shares {
+            println!("{}", coverage::describe((from..from + done.seeds).map(|seed| args.options(seed))));
+        }
     }
     // The counts of a run with shares show whether it has exercised them at all.
     for (name, count) in done.counts.iter().filter(|(name, _)| args.verbose > 0 || name.starts_with(SHARES)) {
@@ -289,7 +281,7 @@ impl All<'_> {
 pub fn run_meta(args: &MetaArgs) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("this program does not find itself")?;
     for seed in args.seeds.0..args.seeds.1 {
-        let options = Options { seed, seconds: args.seconds, ..Options::default() };
+        let options = Options { seconds: args.seconds, ..Options::drawn(seed) };
         let here = meta::in_one_process(&options)?;
         let there = meta::in_two_processes(&program, &options)?;
         if here != there {

@@ -35,13 +35,7 @@ pub(super) fn in_one_process(options: &Options) -> anyhow::Result<String> {
 pub(super) fn in_two_processes(program: &Path, options: &Options) -> anyhow::Result<String> {
     let run = || -> anyhow::Result<String> {
         let mut command = Command::new(program);
-        command.arg("sim").arg("--print-log").args(["--seed", &options.seed.to_string()]);
-        if let Some(seconds) = options.seconds {
-            command.args(["--seconds", &seconds.to_string()]);
-        }
-        if let Some(nodes) = options.nodes {
-            command.args(["--nodes", &nodes.to_string()]);
-        }
+        command.args(["sim", "--print-log"]).args(options.arguments().split(' '));
         let output = command.output().with_context(|| format!("cannot run {}", program.display()))?;
         String::from_utf8(output.stdout).context("the log is not text")
     };

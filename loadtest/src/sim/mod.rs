@@ -9,9 +9,8 @@
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect` ← `clients feed::journal` ← `members` ←
-//! `operator k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `run` ← `meta scale` ← `command`.
+//! `operator k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `accidents` ← `run` ← `meta scale` ← `command`.
 
-#[cfg(test)]
 mod accidents;
 #[cfg(test)]
 mod bridged;
@@ -19,6 +18,7 @@ mod clients;
 mod command;
 mod contend;
 mod content;
+mod coverage;
 mod encryption;
 mod failure;
 mod faults;
@@ -71,7 +71,7 @@ mod workload;
 mod world;
 
 pub use command::{MetaArgs, SimArgs, run, run_meta};
-pub use options::{Bug, Dishonesty, Encryption, Members, Options, Workload};
+pub use options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Workload};
 pub use report::Report;
 pub use run::simulate;
 pub use scale::{ScaleArgs, run_scale};

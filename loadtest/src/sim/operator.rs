@@ -13,10 +13,12 @@ use super::knobs::{ZONES, rng};
 use super::log::FAULT;
 use super::members;
 use super::net::HostId;
+use super::options::Redundancy;
 use super::world::{Front, Standing, World, role};
 use hayloft_common::layout::{Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::layout::ApplyError;
+use hayloft_gateway::admin::health::Monitor;
+use hayloft_gateway::layout::{ApplyError, Skipped};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,10 +191,45 @@ async fn apply(world: &World, (gateway, front): &(usize, Front), changes: &[Chan
     let version = version.await?;
     let manager = front.layout.clone();
     world.log.event(FAULT, format!("operator at gateway {gateway} applies version {version}: {changes:?}"));
-    let applied = command(front, async move { manager.apply(version).await }).await?;
+    let applied = command(front, async move {
+        let applied = manager.apply(version).await;
+        // Not every change suits erasure coding or a witness. It would stay staged, and block all later ones.
+        if matches!(applied, Err(ApplyError::Layout(_))) {
+            manager.stage(StagedChanges::clear).await?;
+        }
+        applied
+    });
+    let applied = applied.await?;
     let (epoch, phase, queued) = (applied.active.epoch, applied.active.phase, applied.active.queued.len());
     world.log.event(FAULT, format!("version {version} is applied: epoch {epoch} {phase:?}, {queued} queued"));
     Ok(())
+}
+
+/// `hayloft layout skip-dead-nodes`.
+pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -> Result<Skipped, String> {
+    let (manager, monitor) =
+        (front.layout.clone(), Monitor::new(front.membership.clone(), front.gateway.clone(), None, None));
+    command(front, async move { manager.skip_dead(version, accepts_loss, monitor.losses().await).await })
+        .await
+}
+
+/// Takes nodes that are merely stopped for dead: replaces or removes them, and tries to skip them.
+pub(super) async fn give_up_on_stopped_nodes(world: &World) {
+    let Some(at) = world.front(0).map(|front| (0, front)) else { return };
+    let given_up = async {
+        let now = Now::of(world, &newest(&at.1).await?);
+        let mut free = free(world, &now);
+        let replace = |(old, role): (&HostId, &Role)| match free.pop() {
+            Some(new) => Change::Replace { old: *old, new, zone: super::world::zone_of(&role.zone) },
+            None => Change::Remove(*old),
+        };
+        let changes: Vec<Change> =
+            now.roles.iter().filter(|(host, _)| !world.is_up(**host)).map(replace).collect();
+        apply(world, &at, &changes).await?;
+        tokio::time::sleep(SYNCED_HOLD).await;
+        skip_dead(&at.1, at.1.membership.cluster().layout().current.version, false).await.map(drop)
+    };
+    tell(world, given_up.await);
 }
 
 pub(super) fn tell(world: &World, result: Result<(), String>) -> bool {
@@ -345,8 +382,10 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
     let random = &mut rng(world.seed(), "operator's end");
     let end = world.log.now() + within;
     loop {
+        // With shares, the lost block of a write that failed looks like lost data, and holds a replacement up.
+        let accepts_loss = world.knobs.redundancy != Redundancy::Copies && world.log.now() + within / 2 > end;
         if let Some(at) = any_front(world, random)
-            && step_to_rest(world, &at).await
+            && step_to_rest(world, &at, accepts_loss).await
         {
             return true;
         }
@@ -358,7 +397,7 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
 }
 
 /// Whether the layout is at rest and without nodes that are gone; if not, does what an operator can do about it.
-async fn step_to_rest(world: &World, at: &(usize, Front)) -> bool {
+async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
     let manager = at.1.layout.clone();
     let active = match command(&at.1, async move { manager.current().await }).await {
         Ok((active, _)) => active,
@@ -377,9 +416,8 @@ async fn step_to_rest(world: &World, at: &(usize, Front)) -> bool {
     if active.phase == Phase::Stable {
         return active.queued.is_empty();
     }
-    let (manager, version) = (at.1.layout.clone(), active.current.version);
     if world.storage_hosts().any(|host| world.is_gone(host)) {
-        match command(&at.1, async move { manager.skip_dead(version, false, |_| 0).await }).await {
+        match skip_dead(&at.1, active.current.version, accepts_loss).await {
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));
             }

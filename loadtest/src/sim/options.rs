@@ -1,6 +1,7 @@
 //! What to simulate.
 
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use std::fmt::Write as _;
 
 /// A deliberately broken variant, to see that it is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -104,6 +105,17 @@ pub enum Workload {
     Versions,
 }
 
+/// How the first layout stores blocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Redundancy {
+    #[default]
+    Copies,
+    /// The bucket's default class is erasure coded.
+    Coding,
+    /// Two zones and a witness.
+    Witness,
+}
+
 /// How the hosts know each other as members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Members {
@@ -142,11 +154,6 @@ pub enum Dishonesty {
 }
 
 impl Encryption {
-    /// The name on the command line.
-    pub(super) fn name(self) -> String {
-        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-
     pub(super) fn is_on_from_start(self) -> bool {
         matches!(self, Self::On | Self::Rotation)
     }
@@ -166,11 +173,6 @@ impl Encryption {
 }
 
 impl Dishonesty {
-    /// The name on the command line.
-    pub(super) fn name(self) -> String {
-        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-
     /// Gateways accept forged plaintext until a conversion ends, and a forged row in the tables cannot be sealed again.
     pub(super) fn works_with(self, encryption: Encryption) -> bool {
         match self {
@@ -181,26 +183,7 @@ impl Dishonesty {
     }
 }
 
-impl Members {
-    /// The name on the command line.
-    pub(super) fn name(self) -> String {
-        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-}
-
-impl Workload {
-    /// The name on the command line.
-    pub(super) fn name(self) -> String {
-        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-}
-
 impl Bug {
-    /// The name on the command line.
-    pub(super) fn name(self) -> String {
-        clap::ValueEnum::to_possible_value(&self).map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-
     /// The faults that it plants in the daemons' code. Empty for the bugs that the simulator causes from outside.
     pub(super) fn planted(self) -> PlantedBugs {
         let bugs: &[PlantedBug] = match self {
@@ -356,6 +339,9 @@ pub struct Options {
     pub workload: Option<Workload>,
     /// Clients that use K2V, too.
     pub k2v: bool,
+    pub redundancy: Redundancy,
+    /// The run ends with accidents of operators and machines, instead of the loss of one zone.
+    pub accidents: bool,
     /// A run with erasure coding or a witness, in which a zone is destroyed. It has a cluster and a workload of its own.
     pub shares: bool,
     /// A few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand, index shards and the leaf index.
@@ -378,7 +364,42 @@ pub struct Options {
     pub echo: bool,
 }
 
+/// The name of a value on the command line.
+pub(super) fn name_of(value: &impl clap::ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
 impl Options {
+    /// The arguments of `hayloft-loadtest sim` that make this run.
+    pub fn arguments(&self) -> String {
+        let is_common = !self.shares;
+        let number = |number: Option<u64>| number.map(|number| number.to_string());
+        let flag = |flag: Option<bool>| flag.map(|flag| flag.to_string());
+        let values = [
+            ("seconds", number(self.seconds)),
+            ("nodes", number(self.nodes.map(|nodes| nodes as u64))),
+            ("bug", self.bug.as_ref().map(name_of)),
+            ("workload", is_common.then(|| name_of(&self.workload()))),
+            ("k2v", flag(is_common.then_some(self.k2v))),
+            ("redundancy", is_common.then(|| name_of(&self.redundancy))),
+            ("accidents", flag(is_common.then_some(self.accidents))),
+            ("feed", flag(self.feed)),
+            ("members", self.members.as_ref().map(name_of)),
+            ("nat", flag(self.nat)),
+            ("thin", flag(self.thin)),
+            ("encryption", self.encryption.as_ref().map(name_of)),
+            ("dishonest", self.dishonest.as_ref().map(name_of)),
+        ];
+        let mut text = format!("--seed {}", self.seed);
+        // Writing to a string cannot fail.
+        for (name, value) in values.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+            let _ = write!(text, " --{name} {value}");
+        }
+        let switches = [(" --shares", self.shares), (" --large", self.large), (" --recovery", self.recovery)];
+        text.extend(switches.into_iter().filter_map(|(name, is_on)| is_on.then_some(name)));
+        text
+    }
+
     pub(super) fn has_shares(&self) -> bool {
         self.shares || self.bug.is_some_and(Bug::needs_shares)
     }

@@ -6,15 +6,16 @@ use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
 use super::log::{FAULT, Log};
-use super::options::{Bug, Dishonesty, Options};
+use super::options::{Bug, Dishonesty, Options, Redundancy};
 use super::report::Report;
 use super::world::{Front, Standing, World};
 use super::{
-    contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle, shares,
-    transfers, workload,
+    accidents, contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle,
+    shares, transfers, workload,
 };
 use crate::check;
 use hayloft_common::crypt;
+use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_gateway::domain::{DomainError, NewBucket};
 use std::collections::BTreeMap;
@@ -80,7 +81,10 @@ pub(super) fn report(site: &Site, contest: &Contest) -> Report {
 
 async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     crypt::ledger::start();
-    if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
+    // The monitor counts whole copies.
+    if site.world.knobs.encryption.dishonesty == Dishonesty::Off
+        && site.world.knobs.redundancy == Redundancy::Copies
+    {
         row_monitor::start(&site.world);
     }
     let ready = async {
@@ -94,7 +98,11 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     }
     members::check_roles(site).await;
     encryption::judge(site, crypt::ledger::finish());
-    health::check(site).await;
+    if options.accidents {
+        Box::pin(accidents::check(site)).await;
+    } else {
+        health::check(site).await;
+    }
 }
 
 async fn with_shares(site: &Site, knobs: &ShareKnobs) {
@@ -141,6 +149,10 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
     if world.knobs.monotonic {
         let bucket = front.gateway.control.resolve(BUCKET).await?;
         front.gateway.control.set_monotonic_reads(bucket.id(), true).await?;
+    }
+    if world.knobs.redundancy == Redundancy::Coding {
+        let bucket = front.gateway.control.resolve(BUCKET).await?;
+        front.gateway.control.set_default_class(bucket.id(), StorageClass::Coded, false).await?;
     }
     if world.knobs.versions {
         let bucket = front.gateway.control.resolve(BUCKET).await?;

@@ -103,3 +103,24 @@ fn a_gateway_whose_clock_is_behind_still_replaces_the_object() {
         assert_eq!(read(&site, 0).await, Some(2 * LEN));
     });
 }
+
+#[test]
+fn a_row_that_only_one_node_has_staged_does_not_take_effect_when_that_node_returns() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        let world = &site.world;
+        upload(&site, LEN..LEN + 2).await;
+        sleep(ONE_WAY).await;
+        world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
+        tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
+        world.hosts().for_each(|host| world.crash(host, true, 0));
+        world.network.heal_all();
+        for hosts in [&[1, 2, GATEWAY][..], &[0]] {
+            for host in hosts {
+                world.start(*host);
+            }
+            sleep(30 * SECOND).await;
+        }
+        world.crash(2, true, 0);
+        assert_eq!(read(&site, 0).await, Some(LEN + 1));
+    });
+}

@@ -56,6 +56,19 @@ impl Membership {
         }
     }
 
+    /// Notes an exchange in which a storage node presents an older incarnation than is known of it.
+    pub fn check_for_clone(&self, peer: NodeId, request: &Exchange) {
+        let Some(told) = request.progress.get(&peer).map(|progress| progress.incarnation) else { return };
+        if self.peers.lock().get(&peer).is_some_and(|known| known.incarnation > told) {
+            self.clones.lock().note_outdated(peer, told, self.cluster.env().now());
+        }
+    }
+
+    /// The storage nodes of which two copies are running.
+    pub fn cloned_peers(&self) -> Vec<NodeId> {
+        self.clones.lock().running(self.cluster.env().now())
+    }
+
     /// All that is known here, and the digest of peers and progress. Those two are left out if `theirs` is the same digest.
     pub(super) fn lists_unless(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
         let others = self.peers.lock().values().cloned().collect();

@@ -10,6 +10,7 @@
 
 mod clock_reading;
 mod clocks;
+mod clones;
 mod discovery;
 mod exchange;
 mod journal;
@@ -61,6 +62,7 @@ pub struct Membership {
     /// A forgotten node stays in `peers` and `acks`: if it returns with older metadata, it must still learn that.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
+    clones: Mutex<clones::Clones>,
     /// Of the other storage nodes.
     acks: Mutex<Acks>,
     /// Counts what was learnt of the progress of any node.
@@ -123,6 +125,7 @@ impl Membership {
             peers: Mutex::default(),
             forgotten: Mutex::default(),
             one_way: Mutex::default(),
+            clones: Mutex::default(),
             acks: Mutex::default(),
             news: watch::Sender::default(),
             newer_incarnation: watch::Sender::default(),

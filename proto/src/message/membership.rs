@@ -199,6 +199,12 @@ pub struct NodeReport {
     /// The problems that its last finished verification found.
     #[serde(default)]
     pub verify_problems: u64,
+    /// It serves no rows until it has completed the uploads that a crash interrupted.
+    #[serde(default)]
+    pub has_staged_rows: bool,
+    /// The peers of which two copies are running.
+    #[serde(default)]
+    pub cloned_peers: Vec<NodeId>,
 }
 
 /// Fields are positional, so an empty one may be left out only if all later ones are.
@@ -215,8 +221,10 @@ impl Serialize for NodeReport {
             shares,
             is_catching_up,
             verify_problems,
+            has_staged_rows,
+            cloned_peers,
         } = self;
-        if *is_catching_up || *verify_problems > 0 {
+        if *is_catching_up || *verify_problems > 0 || *has_staged_rows || !cloned_peers.is_empty() {
             (
                 status,
                 synced,
@@ -228,6 +236,8 @@ impl Serialize for NodeReport {
                 shares,
                 is_catching_up,
                 verify_problems,
+                has_staged_rows,
+                cloned_peers,
             )
                 .serialize(serializer)
         } else if shares.is_some() {

@@ -88,7 +88,9 @@ impl fmt::Display for Health {
                     write!(f, "read-only {until}: the file system is read-only")
                 }
             },
-            Self::Failed { reason } => write!(f, "failed, offline {until}: {reason}"),
+            Self::Failed { reason } => {
+                write!(f, "failed, offline until it is mounted again or the node is restarted: {reason}")
+            }
             Self::Hanging => write!(f, "hanging: I/O requests are not completing; check the disk"),
         }
     }

@@ -92,12 +92,12 @@ async fn a_node_that_lost_its_metadata_does_not_take_itself_for_complete() {
 #[tokio::test]
 async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() {
     let engine = engine();
-    assert_eq!(next_incarnation(&*engine).unwrap(), 1);
+    assert_eq!(next_incarnation(&*engine, 7).unwrap(), 0x1_0007);
     let (store, _) = started(&engine).await;
-    store.outlive(8).await.unwrap();
+    store.outlive(0x8_0009).await.unwrap();
     let store = open(&engine);
     assert_eq!((store.state(P), store.synced()), (PartitionState::Lost, 0));
-    assert_eq!(next_incarnation(&*engine).unwrap(), 9);
+    assert_eq!(next_incarnation(&*engine, 0).unwrap(), 0x9_0000);
 }
 
 #[tokio::test]

@@ -22,6 +22,7 @@ impl Service {
         let membership = &self.node.control.membership;
         let answer = membership.answer(&request);
         membership.called_by(peer);
+        membership.check_for_clone(peer, &request);
         reply(&answer)
     }
 
@@ -114,6 +115,8 @@ impl Service {
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
             is_catching_up: self.background.sync.is_catching_up(),
             verify_problems: self.background.verification.problems(),
+            has_staged_rows: control.is_recovering(),
+            cloned_peers: control.membership.cloned_peers(),
         })
     }
 

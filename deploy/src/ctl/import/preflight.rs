@@ -61,10 +61,8 @@ pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), C
 }
 
 async fn obstacle(client: &Client, key: &Key) -> Result<Option<&'static str>, ClientError> {
-    if !KeyId::is_possible(&key.id) || !KeyId::is_possible(&key.secret) {
-        return Ok(Some(
-            "its id and secret must each be 3 to 128 letters, digits or _-+/=.; create a new key",
-        ));
+    if !KeyId::is_possible(&key.id) || !KeyId::is_possible_secret(&key.secret) {
+        return Ok(Some(KeyId::RULES));
     }
     // A token needs a further scope to see secrets, so they are requested only for keys that exist.
     if found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {

@@ -6,7 +6,9 @@ use crate::reseal::Progress;
 use hayloft_common::capability::UpgradeRequired;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Phase, StagedChanges, is_forced_since};
+use hayloft_common::layout::{
+    ActiveLayout, ConsistencyMode, Loss, Phase, Remains, StagedChanges, is_forced_since,
+};
 use hayloft_proto::admin::{BucketFeed, FailedLink, NodeState, StoredData};
 use hayloft_proto::error::Refusal;
 use hayloft_proto::message::membership::{DiskStatus, NodeReport, PeerLink};
@@ -41,6 +43,8 @@ pub struct Facts {
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway.
     pub gateway_machines: Vec<String>,
+    /// A copy of the recovery key lies on this gateway's machine.
+    pub has_recovery_key: bool,
 }
 
 /// What a gateway knows about the cluster's keys. The default is a cluster without encryption.
@@ -246,6 +250,20 @@ impl Facts {
         let lacks_blocks = to_fetch.is_some_and(|left| has_bad_disk || left.blocks >= BLOCK_BACKLOG);
         read.roles.contains_key(&id)
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
+    }
+
+    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but one slow report loses nothing.
+    pub fn loss_without(&self, abandoned: &BTreeSet<NodeId>) -> Loss {
+        Loss::of(self.layout.read_layout(), |id, partition| {
+            let node = self.nodes.get(&id).filter(|node| node.connected && !node.removed);
+            match node.map(NodeFacts::current) {
+                _ if abandoned.contains(&id) => Remains::Abandoned,
+                None => Remains::Nothing,
+                Some(Some(report)) if report.not_serving.contains(&partition) => Remains::Nothing,
+                Some(Some(report)) if self.is_behind(id, report) => Remains::Rows,
+                Some(_) => Remains::Everything,
+            }
+        })
     }
 
     /// The most blocks that one node can fetch from nowhere. Nodes mostly lack the same ones, so the counts are not added.

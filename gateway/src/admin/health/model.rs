@@ -9,7 +9,7 @@ use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
 use super::facts::{Facts, is_writable};
 use super::problems::problems;
-use super::routes::zone_holds_sole_bridge;
+use super::routes::indispensable_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
 use super::spool::{full_spool, witness_status};
 use super::warnings::warnings;
@@ -63,11 +63,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         zones_up: zones(&up),
         zone_failures_tolerated: tally
             .fewest_spare_zones
-            .filter(|_| {
-                !zone_holds_sole_bridge(facts)
-                    && facts.sole_gateway_zone().is_none()
-                    && full_witness.is_none()
-            })
+            .filter(|_| indispensable_zone(facts).is_none() && full_witness.is_none())
             .filter(|_| shares.is_none() || facts.lost_blocks() == 0)
             .unwrap_or(0),
     });

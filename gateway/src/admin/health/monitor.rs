@@ -10,7 +10,7 @@ use crate::http::tls::Tls;
 use crate::reseal::Resealer;
 use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::Partition;
+use hayloft_common::layout::{Loss, Partition};
 use hayloft_proto::admin::{ClusterHealth, HealthStatus, StoredData};
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -19,6 +19,7 @@ use hayloft_proto::message::membership::{NodeReport, NodeStatus, PeerInfo, ReadR
 use hayloft_proto::roster::{MemberRole, Roster, RosterMember};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -59,6 +60,8 @@ struct State {
     /// Until then, the background task polls in every turn.
     attentive_until: Duration,
     outline: Option<Outline>,
+    recovery_key_file: Option<PathBuf>,
+    is_held: bool,
     verdict: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
@@ -95,6 +98,20 @@ impl Monitor {
         resealer: Option<Arc<Resealer>>,
     ) -> Arc<Self> {
         Arc::new(Self { membership, gateway, tls, resealer, survey: Arc::default(), state: Mutex::default() })
+    }
+
+    /// Warns for as long as `file` exists.
+    pub fn watch_recovery_key(&self, file: Option<PathBuf>) {
+        self.state.lock().recovery_key_file = file;
+    }
+
+    /// Whether the gateway's supervisor keeps the S3 port closed, because it is still creating keys and buckets.
+    pub fn is_held(&self) -> bool {
+        self.state.lock().is_held
+    }
+
+    pub fn set_held(&self, is_held: bool) {
+        self.state.lock().is_held = is_held;
     }
 
     /// The health by the latest reports. It waits for no node, and has the reports kept current for the next question.
@@ -176,6 +193,13 @@ impl Monitor {
         self.poll_nodes_if_older(if is_attentive { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
 
+    /// [`Facts::loss_without`], by reports that are requested now.
+    pub async fn losses(&self) -> impl FnOnce(&BTreeSet<NodeId>) -> Loss + use<> {
+        self.poll_nodes().await;
+        let facts = self.facts();
+        move |abandoned| facts.loss_without(abandoned)
+    }
+
     /// The cluster's time.
     pub fn now_ms(&self) -> u64 {
         self.membership.cluster().env().wall_millis().saturating_add_signed(self.membership.clock_offset_ms())
@@ -242,6 +266,7 @@ impl Monitor {
             unavailable,
             encryption,
             feeds: self.survey.feeds(),
+            has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
             gateway_machines: gateways.map(|member| member.name.clone()).collect(),
         }
     }
@@ -386,6 +411,8 @@ impl Monitor {
             lost_blocks: 0,
             is_catching_up: false,
             verify_problems: 0,
+            has_staged_rows: false,
+            cloned_peers: Vec::new(),
             shares: None,
         }
     }

@@ -10,7 +10,7 @@ use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Signatures are refused at three times this offset.
@@ -28,6 +28,7 @@ const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
 const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
+const CLONED_NODE: &str = "troubleshooting.md#two-copies-of-a-node-are-running";
 const NODE_STATES: &str = "monitoring.md#read-the-status";
 const CLOCKS: &str = "networking.md#clocks";
 const CERTIFICATES: &str = "tls.md#tls-in-the-gateway";
@@ -49,6 +50,14 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let mut all: Vec<Problem> = lost_blocks(facts.lost_blocks()).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
+    let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
+    all.extend(cloned.into_iter().map(|id| {
+        problem(
+            CLONED_NODE,
+            format!("Two copies of storage node {} are running.", facts.name(*id)),
+            "Only one of them serves at a time. Stop the copy for good, then restart the original.",
+        )
+    }));
     all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
     all.extend(facts.failed_verifications().map(|(id, count)| {
         problem(
@@ -203,11 +212,11 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
             left.blocks
         ),
         (0, Some(left)) => format!("Blocks left to fetch: {}.", left.blocks),
+        _ if report.has_staged_rows => "It is completing the uploads that a crash interrupted, which needs another node with free space. \
+             If the other nodes are lost for good, `hayloft meta trust` ends the wait."
+            .to_owned(),
         (partitions, _) if facts.nodes.iter().any(|(id, node)| facts.is_member(*id) && !node.connected) => {
-            format!(
-                "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down; its log says why. If \
-             that node is lost for good, `hayloft meta trust` ends the wait."
-            )
+            format!("Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back.")
         }
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };

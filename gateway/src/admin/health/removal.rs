@@ -16,7 +16,8 @@ const ADD_A_BRIDGE: &str =
 
 /// Each risk, with what to do instead; none if the removal is safe.
 pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
-    data_risk(facts, node).into_iter().chain(bridge_risk(facts, node)).collect()
+    let loss = facts.loss_without(&[node].into()).lines();
+    data_risk(facts, node).into_iter().chain(loss).chain(bridge_risk(facts, node)).collect()
 }
 
 /// Whether the nodes that are left could never agree on another layout.

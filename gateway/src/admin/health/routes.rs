@@ -80,13 +80,18 @@ pub(super) fn list_ends(facts: &Facts, pairs: &[Pair]) -> String {
     format!("{} and {last}", names.join(", "))
 }
 
-/// Whether one zone's failure would also separate nodes of the layout in other zones, because it holds all their bridges.
-pub(super) fn zone_holds_sole_bridge(facts: &Facts) -> bool {
-    alternatives(facts).into_iter().any(|(BridgedRoute { from, to, via }, others)| {
-        let Some(zone) = facts.zone(via) else { return false };
+/// A zone whose failure would stop all requests, and what only it has.
+pub(crate) fn indispensable_zone(facts: &Facts) -> Option<(&str, &'static str)> {
+    let gateway = facts.sole_gateway_zone().map(|zone| (zone, "gateway"));
+    gateway.or_else(|| Some((zone_with_sole_bridge(facts)?, "bridge")))
+}
+
+/// A zone whose failure would also separate nodes of the layout in other zones, because it holds all their bridges.
+fn zone_with_sole_bridge(facts: &Facts) -> Option<&str> {
+    alternatives(facts).into_iter().find_map(|(BridgedRoute { from, to, via }, others)| {
+        let zone = facts.zone(via)?;
         let survives = |id: NodeId| facts.zone(id).is_some_and(|other| other != zone);
-        from.is_some_and(survives)
-            && survives(to)
-            && others.iter().all(|other| facts.zone(*other) == Some(zone))
+        let has_all = others.iter().all(|other| facts.zone(*other) == Some(zone));
+        (from.is_some_and(survives) && survives(to) && has_all).then_some(zone)
     })
 }

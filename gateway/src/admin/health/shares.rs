@@ -4,7 +4,7 @@
 
 use super::facts::{Facts, NodeFacts, stuck_blocks};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{Layout, Partition, Share};
+use hayloft_common::layout::{Layout, Loss, Partition, Share};
 use hayloft_common::schema::StorageClass;
 use hayloft_proto::admin::{ClusterShares, NodeShares};
 use std::collections::BTreeSet;
@@ -35,26 +35,9 @@ fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
 
 /// Whether a node is down, and shares a partition whose blocks the other nodes cannot all rebuild. A witness counts, for its spool.
 pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
-    partitions_needing(facts, id).next().is_some()
-}
-
-fn partitions_needing(facts: &Facts, id: NodeId) -> impl Iterator<Item = Partition> {
-    let layout = facts.layout.read_layout();
-    let is_unreadable = move |partition: &Partition| {
-        let nodes = layout.nodes_of(*partition).unwrap_or_default().into_iter();
-        let holders = nodes.filter(|other| is_complete(facts, *other) != Some(false));
-        let shares: Vec<Share> =
-            holders.map(|other| layout.share(other, *partition, StorageClass::Coded)).collect();
-        layout.has_shares(*partition) && !Share::can_rebuild(&shares)
-    };
     let is_down = facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed);
-    let partitions = if is_down && !layout.shares.is_empty() { layout.partitions_of(id) } else { Vec::new() };
-    partitions.into_iter().filter(is_unreadable)
-}
-
-/// The number of partitions with blocks that are lost if `nodes` never return.
-pub(crate) fn partitions_lost_without(facts: &Facts, nodes: &BTreeSet<NodeId>) -> usize {
-    nodes.iter().flat_map(|id| partitions_needing(facts, *id)).collect::<BTreeSet<_>>().len()
+    let loses_blocks = |loss: Loss| loss.rows + loss.blocks > 0;
+    is_down && !facts.layout.read_layout().shares.is_empty() && loses_blocks(facts.loss_without(&[id].into()))
 }
 
 /// What partitions without enough shares mean for `data`. A backlog may be of blocks that another node has whole, so only a stuck

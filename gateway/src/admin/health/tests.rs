@@ -46,6 +46,8 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         shares: None,
         is_catching_up: false,
         verify_problems: 0,
+        has_staged_rows: false,
+        cloned_peers: vec![],
     };
     NodeFacts {
         hostname: Some(hostname),
@@ -87,6 +89,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         encryption: EncryptionFacts::default(),
         feeds: None,
         gateway_machines: Vec::new(),
+        has_recovery_key: false,
     }
 }
 

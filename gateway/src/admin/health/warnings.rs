@@ -52,6 +52,11 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     }));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
     all.extend(feeds.iter().map(|problem| format!("{} {}", problem.what, problem.advice)));
+    all.extend(facts.has_recovery_key.then(|| {
+        "The recovery key is still on this gateway's machine, and would be lost with it. Save it elsewhere with `hayloft recovery-key \
+         export`, then delete it here with `hayloft recovery-key remove`."
+            .to_owned()
+    }));
     all.extend(upgrade_warning(facts));
     all.extend(facts.is_converting.then(|| conversion_warning(facts)));
     all
@@ -146,6 +151,16 @@ pub(crate) fn layout_warnings(
             facts.name(*id)
         )
     }));
+    let is_absent = |id: &NodeId| !roles.contains_key(id) && facts.state(*id) == NodeState::Down;
+    let absent: BTreeSet<NodeId> =
+        facts.layout.read_layout().roles.keys().copied().filter(is_absent).collect();
+    let loss = facts.loss_without(&absent).lines();
+    if !loss.is_empty() {
+        all.push(format!(
+            "This layout leaves out nodes that are down. If they never return: {}",
+            loss.join(" ")
+        ));
+    }
     all.extend(roles.iter().filter_map(|(id, role)| capacity_warning(facts, *id, role)));
     all
 }

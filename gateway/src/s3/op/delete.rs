@@ -3,6 +3,7 @@
 use super::{Context, empty, lock, set, xml_response};
 use crate::authorize::Permit;
 use crate::domain::{Bucket, DeleteOutcome, Deletion, VersionName};
+use crate::http::access_log::{self, BatchKey};
 use crate::s3::error::{S3Error, S3Result};
 use crate::s3::xml::{DeletedObject, XmlWriter};
 use crate::s3::{S3Response, conceal, condition};
@@ -40,7 +41,29 @@ pub(in crate::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3Resul
         }
     }
     let mut xml = XmlWriter::with_root("DeleteResult");
-    for (outcome, permit) in cx.gateway.overlay.remove_many(&bucket, allowed).await.iter().zip(&permits) {
+    // Noted first, because the keys may be deleted although the client goes away.
+    let record = access_log::current();
+    if let Some(record) = &record {
+        let pending = allowed.iter().map(|deletion| (&deletion.key, deletion.version, "Unknown"));
+        let entries =
+            pending.chain(refused.iter().map(|(key, version, error)| (key, *version, error.code.name())));
+        let logged = |(key, version, result): (&String, Option<VersionName>, _)| BatchKey {
+            key: key.clone(),
+            version_id: version.map(|name| name.to_string()),
+            result,
+        };
+        record.lock().batch = entries.map(logged).collect();
+    }
+    let outcomes = cx.gateway.overlay.remove_many(&bucket, allowed).await;
+    if let Some(record) = &record {
+        for (logged, outcome) in record.lock().batch.iter_mut().zip(&outcomes) {
+            logged.result = outcome
+                .result
+                .as_ref()
+                .map_or_else(|error| S3Error::from(error.clone()).code.name(), |_| "Deleted");
+        }
+    }
+    for (outcome, permit) in outcomes.iter().zip(&permits) {
         write_outcome(&mut xml, outcome, permit, batch.quiet);
     }
     for (key, version, error) in refused {

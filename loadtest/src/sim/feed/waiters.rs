@@ -36,7 +36,8 @@ struct State {
 
 impl Waiter {
     pub(super) fn all(shared: &Arc<Shared>) -> Vec<Arc<Self>> {
-        let waiter = |(gateway, key): (usize, Option<&str>)| {
+        let waiter = |(number, key): (usize, Option<&str>)| {
+            let gateway = number % shared.site.world.knobs.gateways.len();
             let state = Mutex::new(State { key: key.map(str::to_owned), ..State::default() });
             Arc::new(Self { shared: shared.clone(), gateway, state })
         };

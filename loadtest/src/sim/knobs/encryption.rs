@@ -1,7 +1,7 @@
 //! What a seed decides about encryption: whether the keys change, and whether a node is dishonest.
 
 use super::{EncryptionKnobs, Knobs, ZONES, pick, rng};
-use crate::sim::options::{Dishonesty, Encryption, Members, Options};
+use crate::sim::options::{Dishonesty, Encryption, Members, Options, name_of};
 use rand::RngExt as _;
 
 impl Knobs {
@@ -34,19 +34,19 @@ impl Knobs {
         anyhow::ensure!(
             mode.works_with(members),
             "--encryption {} does not work with --members {}: keys need a roster without the secret",
-            mode.name(),
-            members.name()
+            name_of(&mode),
+            name_of(&members)
         );
         anyhow::ensure!(
             self.shares.is_none() || !mode.changes_keys(),
             "--shares does not work with --encryption {}: use --encryption on or off",
-            mode.name()
+            name_of(&mode)
         );
         anyhow::ensure!(
             dishonesty.works_with(mode),
             "--dishonest {} does not work with --encryption {}: use --encryption on",
-            dishonesty.name(),
-            mode.name()
+            name_of(&dishonesty),
+            name_of(&mode)
         );
         Ok(())
     }
@@ -62,7 +62,7 @@ mod tests {
         for seed in 0..200 {
             let mut knobs = Knobs::draw(&Options { seed, ..Options::default() });
             knobs.check_encryption().unwrap();
-            drawn.insert((knobs.encryption.mode.name(), knobs.encryption.dishonesty.name()));
+            drawn.insert((name_of(&knobs.encryption.mode), name_of(&knobs.encryption.dishonesty)));
             let off = Knobs::draw(&Options { seed, encryption: Some(Encryption::Off), ..Options::default() });
             knobs.encryption = off.encryption;
             assert_eq!(format!("{knobs:?}"), format!("{off:?}"));

@@ -18,7 +18,7 @@ pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, Th
 
 use super::faults::mix::Mix;
 use super::net::HostId;
-use super::options::{Bug, Options, Workload};
+use super::options::{Bug, Options, Redundancy, Workload};
 use hayloft_common::config::BlockRelay;
 use hayloft_common::limits::DEFAULT_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
@@ -39,6 +39,8 @@ const TURMOIL_EVERY: Duration = Duration::from_secs(5);
 /// How long tombstones of K2V items are kept.
 const TOMBSTONES_OF_ITEMS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(30), Duration::from_hours(24)];
+/// Smaller blocks would stay whole.
+const MIN_CODED_BLOCK: usize = 16 << 10;
 const HOUR: i64 = 3_600_000_000;
 const YEAR: i64 = 365 * 24 * HOUR;
 
@@ -109,7 +111,8 @@ pub(super) struct Knobs {
     pub(super) encryption: EncryptionKnobs,
     /// `None` if the bucket has no change feed.
     pub(super) feed: Option<FeedKnobs>,
-    /// `None` unless the run has erasure coding or a witness.
+    pub(super) redundancy: Redundancy,
+    /// `Some` in the short runs of `--shares`, which check the invariants of shares at every commit.
     pub(super) shares: Option<ShareKnobs>,
 }
 
@@ -217,7 +220,20 @@ impl Knobs {
         knobs.draw_encryption(options);
         knobs.draw_feed(options);
         knobs.draw_thin_links(options);
+        knobs.set_redundancy(options.redundancy);
         knobs
+    }
+
+    fn set_redundancy(&mut self, wanted: Redundancy) {
+        let in_witness_zone =
+            self.storage[..self.roles].iter().filter(|host| host.zone == WITNESS_ZONE).count();
+        // A witness must be alone in its zone.
+        self.redundancy =
+            if wanted == Redundancy::Witness && in_witness_zone > 1 { Redundancy::Coding } else { wanted };
+        if self.redundancy == Redundancy::Coding && self.domain.block_size < MIN_CODED_BLOCK {
+            self.domain.block_ram_buffer_max *= MIN_CODED_BLOCK / self.domain.block_size;
+            self.domain.block_size = MIN_CODED_BLOCK;
+        }
     }
 
     /// A cluster with a secret, in which every node is reachable.
@@ -319,6 +335,7 @@ impl Knobs {
             thin: None,
             encryption: EncryptionKnobs::default(),
             feed: None,
+            redundancy: Redundancy::Copies,
             shares: None,
         }
     }

@@ -46,6 +46,16 @@ pub(super) fn references(view: &dyn View, bits: u8, block: &Hash) -> anyhow::Res
     Ok(rows.into_iter().filter(|row| !row.deleted).map(|row| row.version).collect())
 }
 
+/// What a node's disks hold of a block. Its index may still name a copy on a disk that was lost.
+pub(in crate::sim) fn stored_share(
+    world: &World,
+    host: HostId,
+    view: &dyn View,
+    block: &Hash,
+) -> anyhow::Result<Share> {
+    Ok(location(view, block)?.map_or(Share::Nothing, |location| stored(world, host, block, &location).0))
+}
+
 /// The blocks that running nodes have live references to, but cannot rebuild from what they hold together.
 pub(super) fn unrecoverable(world: &World) -> anyhow::Result<BTreeSet<Hash>> {
     let running = world.storage_hosts().filter_map(|host| Some((host, world.node(host)?)));
@@ -54,11 +64,7 @@ pub(super) fn unrecoverable(world: &World) -> anyhow::Result<BTreeSet<Hash>> {
     for (_, view) in &views {
         for (key, value) in rows_of(&**view, TableId::BlockRef)? {
             let row = reference(&key, &value)?;
-            // An index may still name a copy on a disk that was lost.
-            let shares = views.iter().map(|(host, view)| {
-                let location = location(&**view, &row.block)?;
-                Ok(location.map_or(Share::Nothing, |location| stored(world, *host, &row.block, &location).0))
-            });
+            let shares = views.iter().map(|(host, view)| stored_share(world, *host, &**view, &row.block));
             if !row.deleted && !Share::can_rebuild(&shares.collect::<anyhow::Result<Vec<_>>>()?) {
                 found.insert(row.block);
             }

@@ -5,7 +5,7 @@ use crate::sim::faults::draw::{any, later};
 use crate::sim::knobs::{CAPACITIES, ShareKnobs, WITNESS_ZONE};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::operator::{any_front, command, tell};
+use crate::sim::operator::{any_front, command, skip_dead, tell};
 use crate::sim::world::{Front, Standing, World, role};
 use hayloft_common::fragment::FRAGMENTS;
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Role, Share, StagedChanges};
@@ -240,8 +240,7 @@ async fn step_to_rest(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> 
     };
     // Unless `may_skip`, the replacement itself must end without a skip. It may be queued behind a change that includes the destroyed nodes.
     if world.storage_hosts().any(is_awaited) {
-        let (manager, version) = (front.layout.clone(), active.current.version);
-        let skipped = command(&front, async move { manager.skip_dead(version, false, |_| 0).await }).await?;
+        let skipped = skip_dead(&front, active.current.version, may_skip).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
         if may_skip {
             monitor.site.tally("shares: skips because of a failed write");

@@ -16,7 +16,7 @@ use super::forge::Forger;
 use super::knobs::{Knobs, Shape, WITNESS_ZONE, ZONES, rng};
 use super::log::{FAULT, Log};
 use super::net::{HostId, SimNetwork};
-use super::options::{Bug, Options};
+use super::options::{Bug, Options, Redundancy};
 use super::seams::{SimClock, SimEntropy, SimTasks};
 use super::time_bounds::TimeBounds;
 use anyhow::Context as _;
@@ -394,7 +394,10 @@ impl World {
     fn first_role(&self, host: HostId) -> LayoutRole {
         let zone = self.zone(host);
         match &self.knobs.shares {
-            None => role(zone, 1 << 40),
+            None => {
+                let witness = self.knobs.redundancy == Redundancy::Witness && zone == WITNESS_ZONE;
+                LayoutRole { witness, ..role(zone, 1 << 40) }
+            }
             Some(shares) if shares.shape == Shape::Witness && zone == WITNESS_ZONE => {
                 LayoutRole { witness: true, ..role(zone, shares.spool) }
             }
@@ -407,11 +410,12 @@ impl World {
         let front = self.front(0).context("the first gateway is down")?;
         let roles: Vec<_> =
             (0..self.knobs.roles).map(|host| (self.id(host), self.first_role(host))).collect();
-        let coding = self
-            .knobs
-            .shares
-            .as_ref()
-            .is_some_and(|shares| matches!(shares.shape, Shape::Halves | Shape::Mixed));
+        let coding = self.knobs.redundancy == Redundancy::Coding
+            || self
+                .knobs
+                .shares
+                .as_ref()
+                .is_some_and(|shares| matches!(shares.shape, Shape::Halves | Shape::Mixed));
         for _ in 0..100 {
             tokio::time::sleep(Duration::from_millis(500)).await;
             let stage = |staged: &mut StagedChanges, stamp| {

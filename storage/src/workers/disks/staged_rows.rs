@@ -10,13 +10,14 @@ use crate::tables::staged;
 use crate::write_ahead::RedoRecord;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
+use hayloft_common::cas::{self, Prepared, Wanted};
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, PartitionState, Share};
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, TableId, place_of, place_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, fragment};
 use hayloft_proto::body::Body;
@@ -24,8 +25,9 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::fanout::{self, FanoutError, Verdict};
 use hayloft_proto::fetch;
 use hayloft_proto::message::block::PutBlock;
+use hayloft_proto::message::cas::PrepareRow;
 use hayloft_proto::message::sync::HaveBlocks;
-use hayloft_proto::message::table::{RowBytes, WriteRows};
+use hayloft_proto::message::table::{ReadRow, RowBytes, WriteRows};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,6 +35,8 @@ use std::time::Duration;
 /// Blocks that are put at once.
 const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
+/// Short, because the node serves no rows meanwhile, and a row that is not fenced is merely applied late.
+const FENCE_DEADLINE: Duration = Duration::from_secs(2);
 /// Failed attempts between two warnings.
 const WARN_EVERY: u32 = 30;
 /// Failed attempts after which a copy that this node cannot read counts as lost. Its disk may only be returning.
@@ -146,7 +150,45 @@ async fn rows_to_apply(
     };
     let Some(reference) = write.rows.into_iter().next() else { return Ok(None) };
     let is_needed = epoch_if_needed(node, key).await?.is_some() && replicate(node, reference, assume).await?;
-    Ok(staged.filter(|_| is_needed))
+    let Some(rows) = staged.filter(|_| is_needed) else { return Ok(None) };
+    let is_void = assume != Assume::OtherNodesAreLost && fence(node, &rows).await;
+    Ok((!is_void).then_some(rows))
+}
+
+/// Makes the other replicas refuse a write. True if all of them do, and none has stored it: it then was never acknowledged and never will
+/// be. Applying it would change an object behind the back of its change feed, or in a bucket that has been deleted.
+async fn fence(node: &Node, write: &WriteRows) -> bool {
+    let Some(row) = write.rows.first().and_then(|row| codec::decode::<ObjectRow>(&row.bytes).ok()) else {
+        return false;
+    };
+    let Some(ballot) = row.stamp.right_above().map(cas::ballot) else { return false };
+    let (cluster, others) = (&node.control.cluster, other_replicas(node, &place_of(&row.partition_key())));
+    let layout = cluster.layout();
+    if others.is_empty()
+        || layout.is_changing()
+        || !others.iter().all(|id| cluster.pool().peer_stats(*id).connected)
+    {
+        return false;
+    }
+    let read =
+        ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() };
+    let request = PrepareRow { row: read, ballot, wanted: Wanted::Anything };
+    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), FENCE_DEADLINE);
+    let is_older =
+        |stored: &[u8]| codec::decode::<ObjectRow>(stored).is_ok_and(|stored| stored.stamp < row.stamp);
+    futures::future::try_join_all(others.iter().map(ask)).await.is_ok_and(|answers| {
+        answers.iter().all(|(answer, _)| {
+            matches!(answer.reply, Prepared::Promised { .. })
+                && answer.row.as_ref().is_none_or(|stored| is_older(stored))
+        })
+    })
+}
+
+fn other_replicas(node: &Node, place: &Hash) -> Vec<NodeId> {
+    let layout = node.control.cluster.layout();
+    let mut others = layout.write_sets(layout.partition_of(place)).unwrap_or_default().concat();
+    others.retain(|other| *other != node.id);
+    others
 }
 
 async fn apply(node: &Node, key: &Bytes, rows: WriteRows) -> Result<(), RpcError> {
@@ -208,10 +250,7 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
 /// Whether there are other replicas, and all answer that they lack the block.
 async fn is_only_here(node: &Node, block: Hash) -> bool {
     let cluster = &node.control.cluster;
-    let layout = cluster.layout();
-    let mut others =
-        layout.write_sets(layout.partition_of(&place_of_block(&block))).unwrap_or_default().concat();
-    others.retain(|other| *other != node.id);
+    let (layout, others) = (cluster.layout(), other_replicas(node, &place_of_block(&block)));
     let request = HaveBlocks { blocks: vec![block] };
     let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
     let answers = futures::future::try_join_all(others.iter().map(ask)).await.unwrap_or_default();

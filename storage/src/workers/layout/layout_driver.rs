@@ -34,6 +34,8 @@ const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between checks else; it is woken by every change.
 const IDLE: Duration = Duration::from_hours(1);
+/// The waits of [`LayoutDriver::yield_to_clone`].
+const CLONE_WAITS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_mins(10)];
 /// Nodes named in the report.
 const NAMED: usize = 10;
 
@@ -42,6 +44,14 @@ const NAMED: usize = 10;
 pub struct LayoutDriver {
     /// The epoch which the next may follow, and since when this node knows that it may.
     ready: Mutex<Option<(u64, Duration)>>,
+    displaced: Mutex<Displaced>,
+}
+
+/// How often a newer incarnation has displaced this process, and until when it yields to the present one.
+#[derive(Default)]
+struct Displaced {
+    times: usize,
+    until: Option<Duration>,
 }
 
 /// Starts the driver, and what wakes it.
@@ -75,6 +85,9 @@ impl Worker for LayoutDriver {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         if let Some(incarnation) = node.control.membership.newer_incarnation() {
+            if let Some(wait) = self.yield_to_clone(node, incarnation) {
+                return Ok(Next::After(wait));
+            }
             missing_disk::trust_nothing(node, incarnation.saturating_add(1)).await?;
         }
         say_what_is_synced(node);
@@ -95,6 +108,28 @@ impl Worker for LayoutDriver {
 }
 
 impl LayoutDriver {
+    /// How long this process stays out of service before it takes an incarnation above `newer`. A rollback is heard of once. If a newer
+    /// incarnation appears again, another copy of this node is running, and the two must not keep displacing each other.
+    fn yield_to_clone(&self, node: &Node, newer: u64) -> Option<Duration> {
+        let own = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
+        if newer <= own {
+            return None;
+        }
+        let (mut displaced, now) = (self.displaced.lock(), node.env.now());
+        let Displaced { times, until } = &mut *displaced;
+        let end = *until.get_or_insert_with(|| {
+            if *times > 0 {
+                tracing::error!("another process is running with this node's key, so this one stops serving; stop one of them");
+            }
+            now + CLONE_WAITS[(*times).min(CLONE_WAITS.len() - 1)]
+        });
+        if now < end {
+            return Some(end.saturating_sub(now));
+        }
+        *displaced = Displaced { times: *times + 1, until: None };
+        None
+    }
+
     /// How long this node still leaves it to others to end the phase; `None` while it may not end.
     fn wait(&self, background: &Arc<Background>, layout: &ActiveLayout) -> Option<Duration> {
         let node = &background.node;

@@ -1,14 +1,13 @@
-//! Accidents of operators and machines that must destroy nothing (`common/docs/data-safety.md`).
+//! Scripted accidents.
 
-use super::clients::{BUCKET, Site};
-use super::knobs::Knobs;
-use super::net::HostId;
-use super::options::Bug;
-use super::quiet::{on_a_changed_cluster, put};
-use super::world::World;
-use hayloft_common::layout::{ActiveLayout, PartitionState};
-use hayloft_storage::layout_store::LayoutStore;
-use std::sync::Arc;
+use super::{Accident, run};
+use crate::sim::clients::{BUCKET, Site};
+use crate::sim::knobs::Knobs;
+use crate::sim::net::HostId;
+use crate::sim::options::{Bug, Redundancy};
+use crate::sim::quiet::{BLOCK, on_a_changed_cluster, put};
+use crate::sim::world::World;
+use hayloft_common::layout::PartitionState;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -47,20 +46,8 @@ async fn restart(world: &World, host: HostId) {
     sleep(MINUTE).await;
 }
 
-/// Stops a node, runs `force-new-cluster` on it, and starts it.
 async fn force(world: &World, host: HostId) {
-    let cluster = world.membership(GATEWAY).unwrap().cluster().clone();
-    let layout = cluster.layout();
-    world.crash(host, true, 0);
-    let empty = ActiveLayout::empty(layout.current.parameters, layout.current.bits);
-    let engine = Arc::new(world.metadata(host).open().unwrap());
-    LayoutStore::open(cluster.env().clone(), engine, world.id(host), empty)
-        .unwrap()
-        .go_on_alone()
-        .await
-        .unwrap();
-    world.metadata(host).crash(0);
-    world.start(host);
+    super::force_new_cluster(world, host).await.unwrap();
     sleep(5 * MINUTE).await;
 }
 
@@ -174,4 +161,68 @@ fn confirms_the_future(bug: Option<Bug>) -> bool {
 fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() {
     assert!(!confirms_the_future(None));
     assert!(confirms_the_future(Some(Bug::HeardClocksDecide)));
+}
+
+/// What the checks of drawn accidents report about these, on a cluster that `change` describes.
+fn violations(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Accident]) -> Vec<String> {
+    let change = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions, knobs.keys, knobs.partition_bits) = (None, false, 12, 3);
+        change(knobs);
+    };
+    on_a_changed_cluster((bug, &[Duration::ZERO], true), change, |site| async move {
+        for key in site.keys() {
+            assert!(site.put("t", 0, &key, BLOCK as u64, 0).await);
+        }
+        sleep(MINUTE).await;
+        run(&site, accidents).await.unwrap()
+    })
+}
+
+fn is_found(bug: Bug, change: fn(&mut Knobs), accidents: &[Accident], symptom: &str) {
+    assert_eq!(violations(None, change, accidents), Vec::<String>::new());
+    let found = violations(Some(bug), change, accidents);
+    assert!(found.iter().any(|violation| violation.contains(symptom)), "{found:?}");
+}
+
+#[test]
+fn the_inventory_shows_what_a_forced_layout_destroys() {
+    let four_nodes = |knobs: &mut Knobs| {
+        knobs.add_node(0, 0);
+        (knobs.roles, knobs.workers.drop_delay) = (4, Duration::ZERO);
+    };
+    is_found(
+        Bug::FollowsForcedLayout,
+        four_nodes,
+        &[Accident::ForceNewCluster(0)],
+        "could be recovered before",
+    );
+}
+
+#[test]
+fn the_inventory_shows_what_a_wrong_clock_destroys() {
+    is_found(
+        Bug::HeardClocksDecide,
+        |_| {},
+        &[Accident::Stop(2), Accident::WrongClock(1)],
+        "could be recovered before",
+    );
+}
+
+#[test]
+fn the_last_fragments_survive_the_replacement_of_a_node_that_was_only_down() {
+    let with_a_spare = |knobs: &mut Knobs| {
+        knobs.add_node(2, 0);
+        knobs.redundancy = Redundancy::Coding;
+    };
+    let accidents = [Accident::Stop(2), Accident::LoseDisks(1), Accident::GiveUpOnNodes, Accident::StartAll];
+    assert_eq!(violations(None, with_a_spare, &accidents), Vec::<String>::new());
+}
+
+#[test]
+fn a_cluster_that_has_lost_its_coded_objects_is_not_healthy() {
+    let accidents = [Accident::Stop(2), Accident::LoseDisks(1), Accident::LoseDisks(2), Accident::StartAll];
+    assert_eq!(
+        violations(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents),
+        Vec::<String>::new()
+    );
 }

@@ -1,0 +1,129 @@
+"""Loads the image that `deploy/scripts/release.sh` made, and runs it in podman.
+
+Run by `deploy/scripts/test.sh packages`, as root.
+"""
+
+import hashlib
+import json
+import os
+import pathlib
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from conftest import s3_client
+
+DIST = pathlib.Path(__file__).resolve().parents[2] / "target/dist"
+NETWORK = f"hayloft-test-{os.getpid()}"
+HARDENED = ["--read-only", "--read-only-tmpfs=false", "--cap-drop=ALL", "--security-opt=no-new-privileges"]
+# A nested engine may not raise these.
+LIMITS = ["--ulimit=nofile=4096:4096", "--ulimit=nproc=4096:4096"]
+USER, PASSWORD = "laptop", "Winter2026!"
+KEY = {"HAYLOFT_ACCESS_KEY": USER, "HAYLOFT_SECRET_KEY": PASSWORD, "HAYLOFT_BUCKETS": "photos"}
+
+
+def podman(*words: str, given: str | None = None) -> str:
+    done = subprocess.run(["podman", "--runtime=runc", *words], input=given, capture_output=True, text=True, timeout=180)
+    assert done.returncode == 0, f"{words}\n{done.stdout}\n{done.stderr}"
+    return done.stdout + (done.stderr if words[0] == "logs" else "")
+
+
+def eventually(attempt: Callable[[], Any], seconds: float = 90) -> Any:
+    end = time.monotonic() + seconds
+    while True:
+        try:
+            return attempt()
+        except (AssertionError, OSError):
+            if time.monotonic() > end:
+                raise
+        time.sleep(0.02)
+
+
+class Container:
+    def __init__(self, image: str, name: str, *command: str, user: str = "10001", s3: int = 3900, **variables: str) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as probe:
+            port = probe.getsockname()[1]
+        self.name, self.url = f"{NETWORK}-{name}", f"http://127.0.0.1:{port}"
+        self.s3 = s3_client(self.url, json.dumps({"accessKeyId": USER, "secretAccessKey": PASSWORD}))
+        options = [f"--name={self.name}", f"--network={NETWORK}", f"--user={user}", f"--publish=127.0.0.1:{port}:{s3}"]
+        options += [f"--env={name}={value}" for name, value in variables.items()]
+        podman("run", "--detach", *HARDENED, *LIMITS, *options, f"--volume={self.name}:/data", image, *command)
+
+    def ready(self) -> "Container":
+        eventually(lambda: urllib.request.urlopen(f"{self.url}/minio/health/ready", timeout=5).close())
+        return self
+
+    def run(self, *words: str, given: str = "") -> str:
+        return podman("exec", "--interactive", self.name, "hayloft", *words, given=given)
+
+    def inspect(self, template: str) -> str:
+        return podman("inspect", f"--format={template}", self.name).strip()
+
+    def stop(self) -> None:
+        podman("stop", "--time=90", self.name)
+        assert self.inspect("{{.State.ExitCode}}") == "0", podman("logs", self.name)
+
+
+@pytest.fixture
+def image() -> Iterator[str]:
+    (archive,) = DIST.glob("*.oci.tar")
+    podman("network", "create", "--disable-dns", NETWORK)
+    yield podman("load", "--quiet", f"--input={archive}").split()[-1]
+    for name in podman("ps", "--all", "--format={{.Names}}", f"--filter=name={NETWORK}").split():
+        print(name, podman("logs", name)[-3000:])
+        podman("rm", "--force", "--time=0", name)
+        podman("volume", "rm", name)
+    podman("network", "rm", NETWORK)
+
+
+def test_every_file_of_the_release_has_its_checksum() -> None:
+    sums = dict(reversed(line.split()) for line in (DIST / "SHA256SUMS").read_text().splitlines())
+    assert sums == {f.name: hashlib.sha256(f.read_bytes()).hexdigest() for f in DIST.iterdir() if f.name != "SHA256SUMS"}
+    assert sorted(name.rsplit(".", 1)[1] for name in sums) == ["deb", "gz", "tar"]
+
+
+@pytest.mark.parametrize("user", ["10001", "4242:4242", "0"])
+def test_first_start_upload_and_restart(image: str, user: str) -> None:
+    began = time.monotonic()
+    server = Container(image, "paris", user=user, **KEY).ready()
+    server.s3.put_object(Bucket="photos", Key="hay", Body=b"hay" * 1_000_000)
+    print(f"first object after {time.monotonic() - began:.2f} s")
+    assert "recovery-key export" in server.run("status")
+    key = server.run("recovery-key", "export")
+    server.run("recovery-key", "remove", given=key)
+    server.stop()
+    podman("start", server.name)
+    assert server.ready().s3.get_object(Bucket="photos", Key="hay")["Body"].read() == b"hay" * 1_000_000
+    assert key.strip() not in podman("logs", server.name) and "recovery-key export" not in server.run("status")
+
+
+def test_a_service_that_was_written_for_minio(image: str) -> None:
+    variables = {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD, "MINIO_DEFAULT_BUCKETS": "photos"}
+    server = Container(image, "minio", "minio", "server", "/data", "--console-address", ":9001", s3=9000, **variables)
+    podman("exec", server.name, "mc", "ready", "local")
+    server.s3.put_object(Bucket="photos", Key="hay")
+
+
+def test_three_containers_join_and_one_reads_its_copy_offline(image: str) -> None:
+    paris = Container(image, "paris", HAYLOFT_NAME="paris", **KEY).ready()
+    address = paris.inspect("{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}")
+    others = []
+    for name in ("lyon", "nantes"):
+        token = json.loads(paris.run("--json", "invite", name, "--address", f"{address}:3901"))["token"]
+        others.append(Container(image, name, HAYLOFT_JOIN_TOKEN=token))
+    eventually(lambda: paris.run("layout", "apply", "--copies", "3"))
+    paris.run("layout", "wait")
+    paris.run("bucket", "set-offline-reads", "photos", "on")
+    assert "8 Mbit/s" in paris.run("bandwidth", "--upload", "8Mbit")
+    data, began = os.urandom(6 << 20), time.monotonic()
+    paris.s3.put_object(Bucket="photos", Key="hay", Body=data)
+    assert time.monotonic() - began > 4, "the limit holds"
+    for other in others:
+        assert "healthy" in other.run("status")
+        other.stop()
+    read = paris.s3.get_object(Bucket="photos", Key="hay")
+    assert read["Body"].read() == data and "x-hayloft-stale" in read["ResponseMetadata"]["HTTPHeaders"]

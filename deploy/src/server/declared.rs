@@ -1,0 +1,185 @@
+//! The keys, buckets and rights that the environment and the provision file declare.
+
+use super::options::{read_secret, secret, variable};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use hayloft_common::config::Secret;
+use hayloft_common::schema::KeyId;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+
+/// A secret with fewer bytes gets a warning.
+const SHORT_SECRET: usize = 8;
+/// The variables of a key's ID and secret. The first pair of which one is set counts.
+pub(super) const KEY_VARIABLES: [(&str, &str); 3] = [
+    ("HAYLOFT_ACCESS_KEY", "HAYLOFT_SECRET_KEY"),
+    ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"),
+    ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
+];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Declared {
+    #[serde(rename = "key")]
+    pub(super) keys: Vec<Key>,
+    #[serde(rename = "bucket")]
+    pub(super) buckets: Vec<Bucket>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Key {
+    pub(super) id: String,
+    /// Always present once the declarations are read.
+    pub(super) secret: Option<Secret>,
+    secret_file: Option<PathBuf>,
+    #[serde(default)]
+    pub(super) create_buckets: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Bucket {
+    pub(super) name: String,
+    pub(super) versioning: bool,
+    pub(super) anonymous: Anonymous,
+    /// IDs of keys. Each right includes the earlier ones.
+    pub(super) read: Vec<String>,
+    pub(super) write: Vec<String>,
+    pub(super) owner: Vec<String>,
+}
+
+/// What a request without a key may do. The names are those of `mc anonymous set`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Anonymous {
+    #[default]
+    #[serde(alias = "private")]
+    None,
+    Download,
+    Upload,
+    Public,
+}
+
+impl Declared {
+    pub(super) fn read(file: Option<&Path>) -> anyhow::Result<Self> {
+        let from_file = |path: &Path| {
+            Self::from_file(path).with_context(|| format!("cannot use the provision file {}", path.display()))
+        };
+        let mut declared = file.map(from_file).transpose()?.unwrap_or_default();
+        let key = key_from_environment()?;
+        let owner: Vec<String> = key.iter().map(|key| key.id.clone()).collect();
+        declared.keys.extend(key);
+        if let Some((name, list)) = ["HAYLOFT_BUCKETS", "MINIO_DEFAULT_BUCKETS"]
+            .into_iter()
+            .find_map(|name| Some((name, variable(name)?)))
+        {
+            declared
+                .buckets
+                .extend(parse_buckets(&list, &owner).with_context(|| format!("{name} is not valid"))?);
+        }
+        for key in &declared.keys {
+            let has_secret =
+                key.secret.as_ref().is_some_and(|secret| KeyId::is_possible_secret(secret.expose()));
+            ensure!(
+                KeyId::is_possible(&key.id) && has_secret,
+                "the declared key {:?} is not valid: {}",
+                key.id,
+                KeyId::RULES
+            );
+            if key.secret.as_ref().is_some_and(|secret| secret.expose().len() < SHORT_SECRET) {
+                eprintln!("Warning: the secret of the key {} is short enough to be guessed.", key.id);
+            }
+        }
+        Ok(declared)
+    }
+
+    fn from_file(path: &Path) -> anyhow::Result<Self> {
+        let text = std::fs::read_to_string(path)?;
+        let text = text.trim_start_matches('\u{feff}');
+        // The error's own rendering would quote the line, which may hold a secret.
+        let mut declared: Self = toml::from_str(text).map_err(|error| {
+            let line = error
+                .span()
+                .and_then(|span| text.get(..span.start))
+                .map_or(1, |before| before.matches('\n').count() + 1);
+            let is_about_value = error.message().starts_with("invalid type");
+            anyhow!(
+                "line {line}: {}",
+                if is_about_value {
+                    "the value has the wrong type: put text in quotes, and lists in brackets"
+                } else {
+                    error.message()
+                }
+            )
+        })?;
+        for key in &mut declared.keys {
+            match (&key.secret, &key.secret_file) {
+                (Some(_), None) => {}
+                (None, Some(file)) => {
+                    key.secret = Some(read_secret(&path.parent().unwrap_or(path).join(file))?);
+                }
+                _ => bail!("the key {:?} needs either `secret` or `secret_file`", key.id),
+            }
+        }
+        ensure!(declared.buckets.iter().all(|bucket| !bucket.name.is_empty()), "a bucket has no `name`");
+        Ok(declared)
+    }
+}
+
+fn key_from_environment() -> anyhow::Result<Option<Key>> {
+    for (id_name, secret_name) in KEY_VARIABLES {
+        match (secret(id_name)?, secret(secret_name)?) {
+            (None, None) => {}
+            (Some(id), secret @ Some(_)) => {
+                return Ok(Some(Key {
+                    id: id.expose().trim().to_owned(),
+                    secret,
+                    secret_file: None,
+                    create_buckets: true,
+                }));
+            }
+            _ => bail!("only one of {id_name} and {secret_name} is set: set both"),
+        }
+    }
+    Ok(None)
+}
+
+/// Parses `photos,site:download`.
+fn parse_buckets(list: &str, owner: &[String]) -> anyhow::Result<Vec<Bucket>> {
+    let entries =
+        list.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|entry| !entry.is_empty());
+    let parse = |entry: &str| {
+        let (name, access) = entry.split_once(':').unwrap_or((entry, "none"));
+        let anonymous = toml::Value::from(access).try_into().map_err(|_| {
+            anyhow!("the bucket {name:?} has the access {access:?}: use none, download, upload or public")
+        })?;
+        Ok(Bucket { name: name.to_owned(), anonymous, owner: owner.to_vec(), ..Bucket::default() })
+    };
+    entries.map(parse).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_buckets_is_read_as_minio_images_read_it() {
+        let buckets = parse_buckets(" photos, site:download;tmp:public ", &[]).unwrap();
+        let found: Vec<_> = buckets.iter().map(|bucket| (bucket.name.as_str(), bucket.anonymous)).collect();
+        assert_eq!(
+            found,
+            [("photos", Anonymous::None), ("site", Anonymous::Download), ("tmp", Anonymous::Public)]
+        );
+        assert!(parse_buckets("site:open", &[]).is_err());
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_never_quotes_a_secret() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for line in ["secret = Winter2026", "secret = 2026123456", "secrett = \"Winter2026\""] {
+            std::fs::write(file.path(), format!("\u{feff}[[key]]\r\nid = \"app\"\r\n{line}\r\n")).unwrap();
+            let error = Declared::from_file(file.path()).unwrap_err().to_string();
+            assert!(error.starts_with("line 3: ") && !error.contains("2026"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Checks and locks the server's directory. One that holds other data is left untouched.
+
+use anyhow::{Context as _, bail, ensure};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+/// Directories that file systems and NAS systems create by themselves, besides hidden ones.
+const HARMLESS: [&str; 4] = ["lost+found", "@eaDir", "#recycle", "#snapshot"];
+const OURS: [&str; 2] = ["etc", "var"];
+
+/// Keeps a second server out for as long as the file stays open.
+pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<File> {
+    let shown = dir.display();
+    ensure!(
+        !dir.to_string_lossy().contains("...}"),
+        "{shown} is MinIO's notation for several disks: give one directory, and each further disk with --data"
+    );
+    let unusable = |error: io::Error| {
+        let user = rustix::process::geteuid().as_raw();
+        match error.kind() {
+            ErrorKind::PermissionDenied => anyhow::anyhow!(
+                "user {user} cannot write to {shown}. Use a named volume, run the container as the directory's owner, or run `chown {user}` on it"
+            ),
+            ErrorKind::ReadOnlyFilesystem => {
+                anyhow::anyhow!("{shown} is read-only: mount a writable volume there")
+            }
+            _ => anyhow::anyhow!("cannot use {shown}: {error}"),
+        }
+    };
+    refuse_minio(dir)?;
+    fs::create_dir_all(dir).map_err(unusable)?;
+    if !dir.join("etc/hayloft").is_dir() {
+        for entry in fs::read_dir(dir).map_err(unusable)? {
+            refuse_foreign(&entry.map_err(unusable)?.path(), data_dirs)?;
+        }
+    }
+    rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).map_err(|error| unusable(error.into()))?;
+    if let Err(error) = fs::metadata(dir.join("etc/hayloft/."))
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        bail!(
+            "{shown} was set up by another user: run the server as that user, or change the owner of all its files"
+        );
+    }
+    let file = File::options().read(true).open(dir).map_err(unusable)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            bail!("another `hayloft server` runs on {shown}: stop it, or choose another directory")
+        }
+        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {shown}")),
+    }
+}
+
+fn refuse_minio(dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !dir.join(".minio.sys").exists(),
+        "{} holds MinIO's data, which Hayloft cannot read in place; nothing was changed. Start Hayloft on an empty directory beside \
+         MinIO, and copy the buckets with `hayloft import minio`: see \"Migration\" in the manual",
+        dir.display()
+    );
+    Ok(())
+}
+
+fn refuse_foreign(entry: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Result<()> {
+    let name = entry.file_name().unwrap_or_default().to_string_lossy();
+    let is_expected = name.starts_with('.') || HARMLESS.contains(&&*name) || OURS.contains(&&*name);
+    if is_expected || !entry.is_dir() || data_dirs.iter().any(|disk| disk.starts_with(entry)) {
+        return Ok(());
+    }
+    refuse_minio(entry)?;
+    let advice = if name == "meta" {
+        "It may belong to a storage node with a shared secret: keep running that with `hayloft storage`"
+    } else {
+        "Choose an empty directory. Directories do not become buckets: name those in HAYLOFT_BUCKETS"
+    };
+    bail!("the directory is not empty: it contains {}; nothing was changed. {advice}", entry.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_data_is_refused_and_left_alone() {
+        for (name, advice) in [
+            (".minio.sys", "import minio"),
+            ("disk/.minio.sys", "import minio"),
+            ("meta", "shared secret"),
+            ("photos", "HAYLOFT_BUCKETS"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir_all(dir.path().join(name)).unwrap();
+            assert!(lock(dir.path(), &[]).unwrap_err().to_string().contains(advice), "{name}");
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
+    }
+
+    #[test]
+    fn a_new_file_system_is_accepted_once() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("lost+found")).unwrap();
+        let _held = lock(dir.path(), &[]).unwrap();
+        assert!(lock(dir.path(), &[]).unwrap_err().to_string().contains("another `hayloft server`"));
+    }
+}

@@ -1,0 +1,53 @@
+//! `hayloft recovery-key`: moves the key that a server's first start wrote out of its directory. The image has no shell for that.
+
+use crate::{local, recovery_key};
+use anyhow::{Context as _, anyhow, ensure};
+use clap::Subcommand;
+use hayloft_proto::roster::RecoveryKey;
+use std::io::{IsTerminal as _, Read as _};
+
+/// Bytes that are read of standard input.
+const MAX_INPUT: u64 = 4096;
+
+#[derive(Subcommand, Debug)]
+pub enum KeyCommand {
+    /// Print the recovery key that is in the server's directory
+    Export,
+    /// Delete it there. Give your copy on standard input, to show that you have it
+    Remove,
+}
+
+pub fn run(command: &KeyCommand) -> anyhow::Result<()> {
+    let dir = local::server_dir().with_context(|| {
+        format!("no `hayloft server` was found: set {} to its directory", local::VARIABLE)
+    })?;
+    let file = dir.join(local::RECOVERY_KEY);
+    ensure!(
+        file.exists(),
+        "{} does not exist: the key was removed already, or another machine created the cluster",
+        file.display()
+    );
+    let key = recovery_key::read(Some(&file))?;
+    if matches!(command, KeyCommand::Export) {
+        println!("{}", key.to_text());
+        return Ok(());
+    }
+    let copy = if std::io::stdin().is_terminal() {
+        recovery_key::prompt()?
+    } else {
+        let mut bytes = Vec::new();
+        std::io::stdin().take(MAX_INPUT).read_to_end(&mut bytes)?;
+        crate::setup::decode_text(&bytes)
+    };
+    ensure!(
+        !copy.trim().is_empty(),
+        "nothing was deleted, because no key was given: pass your copy on standard input (`docker exec -i`)"
+    );
+    let copy: RecoveryKey = copy
+        .parse()
+        .map_err(|error| anyhow!("nothing was deleted, because your copy is not valid: {error}"))?;
+    ensure!(copy == key, "nothing was deleted, because your copy is the key of another cluster");
+    std::fs::remove_file(&file).with_context(|| format!("cannot delete {}", file.display()))?;
+    println!("The recovery key is deleted from this machine. Keep your copy outside the cluster.");
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Forms a cluster of the servers in `HAYLOFT_MEMBERS`, for platforms that start them all alike.
+//!
+//! The first creates the cluster and invites the others, who join as with any token. Nobody has to pass tokens on, because both sides derive
+//! them from the admin token.
+
+use super::options::{secret, variable};
+use crate::client::{Client, read};
+use crate::ctl::machines::{self, roster_info};
+use crate::local;
+use crate::setup::unattended::Settings;
+use crate::setup::{self, Address};
+use anyhow::{Context as _, anyhow, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::future::join_all;
+use hayloft_common::config::Secret;
+use hayloft_proto::admin::{ClusterStatus, Endpoint, RosterInfo};
+use hayloft_proto::roster::{Roster, Token};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const VARIABLE: &str = "HAYLOFT_MEMBERS";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Members {
+    names: Vec<String>,
+    own: usize,
+    addresses: Vec<Address>,
+    /// The founder's address, with its port.
+    registrar: String,
+    admin_token: Secret,
+}
+
+fn name_of(address: &Address) -> String {
+    let is_ip = address.host().trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
+    setup::from_host(&if is_ip { address.host().replace('.', "-") } else { address.host().to_owned() })
+}
+
+impl Members {
+    /// `port` is for addresses that name none.
+    pub(super) fn read(own: Option<&Address>, port: u16) -> anyhow::Result<Option<Self>> {
+        let Some(list) = variable(VARIABLE) else { return Ok(None) };
+        let parse = |text: &str| {
+            text.trim().parse().map_err(|error| anyhow!("{VARIABLE} has the entry {text:?}: {error}"))
+        };
+        let addresses = list.split(',').map(parse).collect::<anyhow::Result<Vec<Address>>>()?;
+        let is_own = |address: &Address| {
+            own.is_some_and(|own| own.with_default_port(port) == address.with_default_port(port))
+        };
+        let own = addresses
+            .iter()
+            .position(is_own)
+            .with_context(|| format!("HAYLOFT_PUBLIC_ADDRESS must be one of the addresses in {VARIABLE}"))?;
+        let names: Vec<String> = addresses.iter().map(name_of).collect();
+        ensure!(
+            names.iter().collect::<BTreeSet<_>>().len() == names.len(),
+            "the addresses in {VARIABLE} must differ in their first label, which becomes the machine's name"
+        );
+        let admin_token = secret("HAYLOFT_ADMIN_TOKEN")?
+            .with_context(|| format!("{VARIABLE} needs the same HAYLOFT_ADMIN_TOKEN on every member"))?;
+        let (registrar, admin_token) =
+            (addresses[0].with_default_port(port), Secret::new(admin_token.expose().trim()));
+        Ok(Some(Self { names, own, addresses, registrar, admin_token }))
+    }
+
+    pub(super) fn own_name(&self) -> &str {
+        &self.names[self.own]
+    }
+
+    pub(super) fn is_founder(&self) -> bool {
+        self.own == 0
+    }
+
+    fn seed(&self, name: &str) -> [u8; 16] {
+        let digest = Sha256::digest(["hayloft member token", name, self.admin_token.expose()].join("\n"));
+        std::array::from_fn(|at| digest[at])
+    }
+
+    async fn roster_at(&self, member: &Address, settings: &Settings) -> anyhow::Result<RosterInfo> {
+        let url = format!("http://{}:{}", member.host(), settings.admin_port);
+        let client = Client::new(&url, Some(&self.admin_token), None)?;
+        tokio::time::timeout(ANSWER_TIMEOUT, roster_info(&client))
+            .await
+            .with_context(|| format!("{url} does not answer"))?
+    }
+
+    /// A founder that has lost its directory must not create a second cluster.
+    pub(super) async fn refuse_second_cluster(&self, settings: &Settings) -> anyhow::Result<()> {
+        let answers =
+            join_all(self.addresses[1..].iter().map(|member| self.roster_at(member, settings))).await;
+        ensure!(
+            answers.iter().all(Result::is_err),
+            "the other members already have a cluster, but this machine's directory is empty. Mount its volume. If that is lost, invite \
+             the machine under a new name, and start it with HAYLOFT_JOIN_TOKEN"
+        );
+        Ok(())
+    }
+
+    /// This member's token. Fails until the founder has invited it.
+    pub(super) async fn token(&self, settings: &Settings) -> anyhow::Result<Secret> {
+        let info = self.roster_at(&self.addresses[0], settings).await?;
+        let roster = Roster::decode(&BASE64.decode(info.roster.context("that cluster has no roster")?)?)?;
+        let token =
+            Token::new(self.seed(self.own_name()), roster.authority().root, vec![self.registrar.clone()]);
+        ensure!(
+            roster.invitation(token.key().id()).is_some(),
+            "{} has not invited {} yet",
+            self.names[0],
+            self.own_name()
+        );
+        Ok(Secret::new(token.to_text()))
+    }
+
+    /// Succeeds once the members are in the layout. On the founder, it does what is due for that.
+    pub(super) async fn assemble(&self, client: &Client, settings: &Settings) -> anyhow::Result<()> {
+        if !self.is_founder() {
+            let status: ClusterStatus =
+                read(Endpoint::GetClusterStatus, &client.get(Endpoint::GetClusterStatus, &[]).await?)?;
+            let is_pending = status.nodes.iter().any(|node| {
+                node.name() == Some(self.own_name()) && node.role.is_none() && node.staged_role.is_some()
+            });
+            ensure!(!is_pending, "{} has not applied the layout yet", self.names[0]);
+            return Ok(());
+        }
+        let (info, key_file) = (roster_info(client).await?, settings.dir.join(local::RECOVERY_KEY));
+        let mut expected = Vec::new();
+        for name in &self.names[1..] {
+            let machine = info.machines.iter().find(|machine| machine.name == *name);
+            if machine.is_none() && info.invitations.iter().all(|invited| invited.name != *name) {
+                ensure!(
+                    key_file.exists(),
+                    "{name} cannot be invited without the recovery key. Run `hayloft invite {name} --gateway`, and start it with that token"
+                );
+                machines::invite_member(client, name, &self.registrar, &key_file, self.seed(name)).await?;
+            }
+            expected.extend(machine.is_none_or(|machine| !machine.removed).then(|| name.clone()));
+        }
+        machines::apply_joined(client, &expected).await.map(drop)
+    }
+}

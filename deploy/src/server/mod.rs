@@ -1,0 +1,299 @@
+//! `hayloft server`: one machine of a cluster as one foreground command (`deploy/docs/containers.md`).
+//!
+//! The first start runs `init` or `join` with the directory as their prefix. Every start then runs the daemons, and keeps the S3 port closed
+//! until the declared keys and buckets exist.
+
+mod declared;
+mod directory;
+pub mod key_file;
+mod members;
+mod options;
+mod provision;
+
+pub use options::Options;
+
+use crate::client::{Client, ClientError};
+use crate::local;
+use crate::setup::local_url;
+use crate::setup::unattended::{Installed, Settings};
+use crate::supervisor::{self, Daemon, Fleet, SUPERVISED, Stop};
+use anyhow::{Context as _, bail};
+use declared::{Declared, KEY_VARIABLES};
+use hayloft_common::config::GatewayConfig;
+use hayloft_common::env::{BackOff, Env};
+use members::Members;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::process::ChildStdin;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::sleep;
+
+const STORAGE: &str = "hayloft-storage";
+const GATEWAY: &str = "hayloft-gateway";
+/// The default place of certificates, which a container does not have.
+const PACKAGE_GATEWAY_DIR: &str = "/var/lib/hayloft-gateway";
+const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
+const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
+/// Attempts before the first message about a wait, and between later ones.
+const REPORT_EVERY: u32 = 20;
+/// How long a later start keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
+const MAX_HOLD: Duration = Duration::from_secs(10);
+/// A daemon that ends sooner than this after its start ends the server, so that the container shows the failure.
+const MIN_UPTIME: Duration = Duration::from_secs(10);
+
+struct Server<'a> {
+    options: &'a Options,
+    settings: Settings,
+    declared: Declared,
+    members: Option<Members>,
+}
+
+/// Runs until a signal comes.
+pub async fn run(options: &Options) -> anyhow::Result<()> {
+    hayloft_common::file::keep_private();
+    // First, because process 1 ignores signals that have no handler.
+    let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;
+    options::warn_of_unknown_variables();
+    let mut settings = options.settings()?;
+    let members = Members::read(settings.address.as_ref(), options.default_public_port())?;
+    settings.name = members.as_ref().map(|members| members.own_name().to_owned()).or(settings.name);
+    let declared = Declared::read(options.provision_file().as_deref())?;
+    options.console_address()?;
+    let _lock = directory::lock(&settings.dir, &settings.data)?;
+    let server = Server { options, settings, declared, members };
+    let mut fleet = Fleet::new(&Env::real(), None);
+    // It outlives `serve`, so that a gateway which is told to stop never opens its port.
+    let mut hold = None;
+    let outcome = tokio::select! { biased;
+        () = stop.wait() => Ok(()),
+        outcome = Box::pin(server.serve(&mut fleet, &mut hold)) => outcome,
+    };
+    let stopped = fleet.stop().await;
+    outcome.and(stopped)
+}
+
+/// Whether an error lasts until the operator changes something.
+fn is_permanent(error: &anyhow::Error) -> bool {
+    error.is::<provision::OtherSecret>()
+        || match error.downcast_ref() {
+            Some(ClientError::Refused { status, code, .. }) => {
+                code == "InvalidBucketName"
+                    || (*status == hyper::StatusCode::BAD_REQUEST && code == "InvalidRequest")
+            }
+            other => matches!(other, Some(ClientError::Forbidden { .. })),
+        }
+}
+
+/// Repeats `attempt` until it succeeds, or fails for good.
+async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let mut failures = 0;
+    loop {
+        match attempt().await {
+            Err(error) if !is_permanent(&error) => {
+                failures += 1;
+                if failures % REPORT_EVERY == 0 {
+                    eprintln!("Waiting: {error:#}");
+                }
+                sleep(RETRY.wait(failures.div_ceil(3))).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+impl Server<'_> {
+    /// Returns only on failure.
+    async fn serve(&self, fleet: &mut Fleet, hold: &mut Option<ChildStdin>) -> anyhow::Result<()> {
+        let mut starting =
+            Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
+        let is_first_start = self.set_up().await?;
+        let (installed, env) = (self.settings.installed()?, Env::real());
+        if self.settings.name.as_ref().is_some_and(|name| *name != installed.name) {
+            eprintln!(
+                "Warning: this machine keeps the name {}, which it got at its first start.",
+                installed.name
+            );
+        }
+        if installed.has_node {
+            self.start(fleet, STORAGE, false)?;
+        }
+        if installed.has_gateway {
+            *hold = self.start(fleet, GATEWAY, true)?;
+        }
+        let (mut hangups, mut started) = (signal(SignalKind::hangup())?, env.now());
+        let mut preparing = Box::pin(self.prepare(&installed));
+        let mut hold_ends = Box::pin(sleep(MAX_HOLD));
+        let mut is_prepared = false;
+        loop {
+            tokio::select! { biased;
+                (name, how) = fleet.next_exit() => {
+                    if hold.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
+                        bail!("{how} Its messages above say why");
+                    }
+                    eprintln!("{how} Starting it again.");
+                    self.start(fleet, &name, false)?;
+                    started = env.now();
+                }
+                prepared = &mut preparing, if !is_prepared => {
+                    is_prepared = true;
+                    match prepared {
+                        Err(error) if hold.is_some() => return Err(error),
+                        Err(error) => eprintln!("Warning: {error:#}"),
+                        Ok(()) => {
+                            *hold = None;
+                            self.announce(&installed).await?;
+                            drop(starting.take());
+                        }
+                    }
+                }
+                () = &mut hold_ends, if hold.is_some() && !is_first_start && !installed.is_founding => {
+                    eprintln!("Warning: the cluster does not answer yet. S3 opens now, and the declared keys and buckets follow when it does.");
+                    *hold = None;
+                    drop(starting.take());
+                }
+                _ = hangups.recv() => fleet.reload(),
+            }
+        }
+    }
+
+    /// Creates or joins a cluster, unless that is done. Returns whether this is the first start.
+    async fn set_up(&self) -> anyhow::Result<bool> {
+        let Installed { has_node, has_gateway, is_founding, .. } = self.settings.installed()?;
+        let is_first_start = !has_node && !has_gateway;
+        let given = options::secret(JOIN_TOKEN);
+        if let Ok(Some(token)) = &given {
+            self.settings.refuse_token_of_another_cluster(token)?;
+        }
+        if has_gateway {
+            return Ok(false);
+        }
+        let token = match (given, &self.members) {
+            (Ok(None), Some(members)) if !members.is_founder() => {
+                Some(retry(async || members.token(&self.settings).await).await?)
+            }
+            // The file of a token that was used may be gone.
+            (Err(_), _) if has_node => None,
+            (token, _) => token?,
+        };
+        match token {
+            Some(token) if !(has_node && is_founding) => match self.settings.join(token).await {
+                // A node that stores data must start, whatever has become of its token.
+                Err(error) if has_node => eprintln!("Warning: {JOIN_TOKEN} is ignored: {error:#}"),
+                joined => joined?,
+            },
+            _ if is_first_start || is_founding => {
+                if let Some(members) = &self.members {
+                    members.refuse_second_cluster(&self.settings).await?;
+                }
+                self.settings.init()?;
+            }
+            _ => {}
+        }
+        Ok(is_first_start)
+    }
+
+    fn start(&self, fleet: &mut Fleet, program: &str, is_held: bool) -> anyhow::Result<Option<ChildStdin>> {
+        let (dir, is_gateway) = (&self.settings.dir, program == GATEWAY);
+        let config = dir.join(if is_gateway { local::GATEWAY_CONFIG } else { local::STORAGE_CONFIG });
+        let mut command = supervisor::command(program, &config)?;
+        command
+            .env(SUPERVISED, "1")
+            .stdin(if is_held { Stdio::piped() } else { Stdio::null() })
+            .args(is_held.then_some("--hold"));
+        for name in KEY_VARIABLES
+            .map(|(_, secret)| secret)
+            .into_iter()
+            .chain([JOIN_TOKEN, crate::recovery_key::VARIABLE])
+        {
+            command.env_remove(name);
+        }
+        if is_gateway {
+            let addresses = [
+                ("HAYLOFT_S3_API_API_BIND_ADDR", self.options.s3_address()?),
+                ("HAYLOFT_CONSOLE_BIND_ADDR", self.options.console_address()?),
+            ];
+            command
+                .envs(addresses.into_iter().filter_map(|(name, address)| Some((name, address?.to_string()))));
+            let acme_state_dir = self.gateway_config()?.s3_api.acme_state_dir;
+            if let Ok(below) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
+                command.env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(below));
+            }
+            command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
+        } else {
+            let port = self.options.default_public_port();
+            command.envs(
+                self.settings
+                    .address
+                    .as_ref()
+                    .map(|address| ("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port))),
+            );
+            // Both daemons have this key, and they cannot share a port.
+            if dir.join(local::GATEWAY_CONFIG).exists() {
+                command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
+            }
+        }
+        fleet.start(Daemon { name: program.to_owned(), config, log: None, is_gateway }, &mut command)
+    }
+
+    fn gateway_config(&self) -> anyhow::Result<GatewayConfig> {
+        Ok(GatewayConfig::open(&self.settings.dir.join(local::GATEWAY_CONFIG))?.config)
+    }
+
+    /// Applies the first layout, assembles the members, and creates what is declared.
+    async fn prepare(&self, installed: &Installed) -> anyhow::Result<()> {
+        if !installed.has_gateway {
+            if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {
+                eprintln!(
+                    "Warning: the declared keys and buckets are not created, because this machine has no gateway."
+                );
+            }
+            return Ok(());
+        }
+        let admin = self.gateway_config()?.admin;
+        let bind = admin
+            .api_bind_addr
+            .as_deref()
+            .context("the gateway has no admin port: set admin.api_bind_addr")?;
+        let client = Client::new(&local_url(bind), admin.admin_token(), None)?;
+        retry(async || self.settings.apply_first_layout(&client).await).await?;
+        if let Some(members) = &self.members {
+            retry(async || members.assemble(&client, &self.settings).await).await?;
+        }
+        retry(async || provision::apply(&client, &self.declared).await).await
+    }
+
+    async fn announce(&self, installed: &Installed) -> anyhow::Result<()> {
+        let dir = &self.settings.dir;
+        if !installed.has_gateway {
+            eprintln!(
+                "Hayloft runs as the storage node {}. Manage the cluster on a gateway's machine.",
+                installed.name
+            );
+            return Ok(());
+        }
+        let config = self.gateway_config()?;
+        let s3 =
+            self.options.s3_address()?.map_or(config.s3_api.api_bind_addr, |address| address.to_string());
+        let is_open = async || Ok(TcpStream::connect(local::from_this_machine(&s3)).await?);
+        if tokio::time::timeout(MAX_HOLD, retry(is_open)).await.is_err() {
+            eprintln!("Warning: S3 is not open yet: see the gateway's messages.");
+            return Ok(());
+        }
+        let console = self.options.console_address()?.map(|address| address.to_string());
+        let console = console.or(config.console.bind_addr).or(config.admin.api_bind_addr).unwrap_or_default();
+        eprintln!("Hayloft is ready as {}: S3 on {s3}, and the console on {console}.", installed.name);
+        if installed.is_founding && self.declared.keys.is_empty() {
+            eprintln!("Create a bucket and its key with `hayloft bucket create NAME --with-key`.");
+        }
+        if dir.join(local::RECOVERY_KEY).exists() {
+            eprintln!(
+                "The data is encrypted. Save the recovery key elsewhere: `hayloft recovery-key export`."
+            );
+        }
+        if std::process::id() != 1 {
+            eprintln!("Commands find this server with {}={}.", local::VARIABLE, dir.display());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,190 @@
+//! Creates what is declared and missing. It deletes nothing, revokes nothing and replaces no setting, so it can run at every start.
+
+use super::declared::{Anonymous, Bucket, Declared, Key};
+use crate::client::{Client, ClientError, read};
+use anyhow::{Context as _, ensure};
+use hayloft_common::config::Secret;
+use hayloft_proto::admin::{
+    BucketInfo, BucketKeyPermissions, BucketPermissions, CreateBucket, Endpoint, ImportKey, KeyInfo,
+    KeyPermissions, KeySettings, UpdateBucket,
+};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A declaration that no retry will satisfy.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the key {0:?} exists with another secret, and a secret cannot be changed. Declare the new secret with a new ID, and grant that key \
+     any undeclared buckets with `hayloft bucket allow`. Then delete the old key with `hayloft key delete`"
+)]
+pub(super) struct OtherSecret(String);
+
+pub(super) async fn apply(client: &Client, declared: &Declared) -> anyhow::Result<()> {
+    for key in &declared.keys {
+        apply_key(client, key).await?;
+    }
+    for bucket in &declared.buckets {
+        apply_bucket(client, bucket)
+            .await
+            .with_context(|| format!("cannot set up the declared bucket {:?}", bucket.name))?;
+    }
+    Ok(())
+}
+
+async fn find_key(client: &Client, id: &str) -> Result<Option<KeyInfo>, ClientError> {
+    match client.get(Endpoint::GetKeyInfo, &[("id", id), ("showSecretKey", "true")]).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        found => read(Endpoint::GetKeyInfo, &found?).map(Some),
+    }
+}
+
+async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
+    let (id, secret) = (&key.id, key.secret.as_ref().map(Secret::expose).unwrap_or_default());
+    if find_key(client, id).await?.is_none() {
+        let import = ImportKey {
+            access_key_id: id.clone(),
+            secret_access_key: secret.to_owned(),
+            name: Some(id.clone()),
+        };
+        match client.post(Endpoint::ImportKey, &[], &import).await {
+            Ok(_) => eprintln!("Created the key {id}."),
+            // Another gateway was faster, or the key was deleted.
+            Err(error) if error.is_conflict() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let Some(info) = find_key(client, id).await? else {
+        eprintln!(
+            "Warning: the declared key {id} was deleted, and its ID cannot be used again. Declare another, or none."
+        );
+        return Ok(());
+    };
+    ensure!(info.secret_access_key.as_deref() == Some(secret), OtherSecret(id.clone()));
+    if key.create_buckets && !info.permissions.create_bucket {
+        let settings =
+            KeySettings { allow: Some(KeyPermissions { create_bucket: true }), ..KeySettings::default() };
+        client.post(Endpoint::UpdateKey, &[("id", id)], &settings).await?;
+    }
+    Ok(())
+}
+
+async fn find_or_create(client: &Client, name: &str) -> Result<BucketInfo, ClientError> {
+    let query = [("globalAlias", name)];
+    match client.get(Endpoint::GetBucketInfo, &query).await {
+        Err(error) if error.is_not_found() => {}
+        found => return read(Endpoint::GetBucketInfo, &found?),
+    }
+    let create = CreateBucket { global_alias: Some(name.to_owned()), ..CreateBucket::default() };
+    match client.post(Endpoint::CreateBucket, &[], &create).await {
+        Err(error) if error.is_conflict() => {
+            read(Endpoint::GetBucketInfo, &client.get(Endpoint::GetBucketInfo, &query).await?)
+        }
+        created => {
+            read(Endpoint::CreateBucket, &created?).inspect(|_| eprintln!("Created the bucket {name}."))
+        }
+    }
+}
+
+async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
+    let info = find_or_create(client, &bucket.name).await?;
+    for (ids, write, owner) in
+        [(&bucket.read, false, false), (&bucket.write, true, false), (&bucket.owner, true, true)]
+    {
+        for id in ids {
+            let Some(key) = find_key(client, id).await? else {
+                eprintln!(
+                    "Warning: the key {id:?} gets no access to {}, because it does not exist.",
+                    bucket.name
+                );
+                continue;
+            };
+            let has = key
+                .buckets
+                .iter()
+                .find(|known| known.id == info.id)
+                .map(|known| known.permissions)
+                .unwrap_or_default();
+            if !has.read || write && !has.write || owner && !has.owner {
+                let permissions = BucketPermissions { read: true, write, owner };
+                client
+                    .post(
+                        Endpoint::AllowBucketKey,
+                        &[],
+                        &BucketKeyPermissions { bucket_id: info.id, access_key_id: id.clone(), permissions },
+                    )
+                    .await?;
+            }
+        }
+    }
+    let name = &bucket.name;
+    let declared_policy = policy(name, bucket.anonymous);
+    let stored = info.settings.get("policy").and_then(|setting| setting["Policy"].as_str());
+    let stored = stored.and_then(|text| serde_json::from_str::<Value>(text).ok());
+    if let Some(actions) = stored.as_ref().map(anonymous_actions)
+        && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
+    {
+        let allowed =
+            if actions.is_empty() { "nothing".to_owned() } else { Vec::from_iter(actions).join(", ") };
+        eprintln!(
+            "Warning: the bucket {name} keeps its policy, which differs from its declaration. Without a key, it allows {allowed}. \
+             To apply the declaration, delete the policy (`hayloft bucket unset {name} policy`) and restart."
+        );
+    }
+    let wanted = [
+        ("versioning", bucket.versioning.then(|| json!({"Status": "Enabled"}))),
+        ("policy", declared_policy),
+    ];
+    let missing = wanted.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
+    let settings: BTreeMap<String, Value> =
+        missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
+    let becomes_public = settings.contains_key("policy");
+    if !settings.is_empty() {
+        client
+            .post(
+                Endpoint::UpdateBucket,
+                &[("id", &info.id.to_string())],
+                &UpdateBucket { settings, ..UpdateBucket::default() },
+            )
+            .await?;
+    }
+    if becomes_public {
+        eprintln!("The bucket {name} is now open to requests without a key, as declared.");
+    }
+    Ok(())
+}
+
+/// The actions that a policy's statements allow to everyone, whatever their conditions.
+fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
+    fn listed(value: &Value) -> &[Value] {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    }
+    let is_for_all =
+        |principal: &Value| principal == "*" || listed(&principal["AWS"]).iter().any(|one| one == "*");
+    let statements = listed(&policy["Statement"]).iter();
+    statements
+        .filter(|statement| statement["Effect"] == "Allow" && is_for_all(&statement["Principal"]))
+        .flat_map(|statement| listed(&statement["Action"]))
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+fn policy(bucket: &str, anonymous: Anonymous) -> Option<Value> {
+    const DOWNLOAD: &[&str] = &["s3:GetObject", "s3:ListBucket"];
+    const UPLOAD: &[&str] = &[
+        "s3:PutObject",
+        "s3:DeleteObject",
+        "s3:AbortMultipartUpload",
+        "s3:ListMultipartUploadParts",
+        "s3:ListBucketMultipartUploads",
+    ];
+    let actions = match anonymous {
+        Anonymous::None => return None,
+        Anonymous::Download => [DOWNLOAD, &["s3:GetBucketLocation"]].concat(),
+        Anonymous::Upload => [UPLOAD, &["s3:GetBucketLocation"]].concat(),
+        Anonymous::Public => [DOWNLOAD, UPLOAD, &["s3:GetBucketLocation"]].concat(),
+    };
+    let resources = [format!("arn:aws:s3:::{bucket}"), format!("arn:aws:s3:::{bucket}/*")];
+    Some(
+        json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*", "Action": actions, "Resource": resources}]}),
+    )
+}

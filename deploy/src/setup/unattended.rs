@@ -1,0 +1,129 @@
+//! `init` and `join` for `hayloft server`, which starts the daemons itself.
+
+use super::files;
+use super::init::{self, FirstLayout};
+use super::install::Installer;
+use super::join;
+use super::machine::Machine;
+use super::network::Address;
+use super::options::{InitOptions, JoinOptions, MachineOptions};
+use super::paths::Paths;
+use crate::client::Client;
+use crate::local;
+use hayloft_common::config::Secret;
+use hayloft_proto::roster::Token;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// What the first start writes into the configuration.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    pub(crate) dir: PathBuf,
+    pub(crate) name: Option<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) address: Option<Address>,
+    pub(crate) data: Vec<PathBuf>,
+    pub(crate) capacity: Option<u64>,
+    pub(crate) bind: Option<IpAddr>,
+    pub(crate) rpc_port: Option<u16>,
+    pub(crate) s3_port: u16,
+    pub(crate) admin_port: u16,
+    pub(crate) metrics_port: u16,
+}
+
+/// What a directory holds.
+pub(crate) struct Installed {
+    pub(crate) name: String,
+    pub(crate) has_node: bool,
+    pub(crate) has_gateway: bool,
+    /// It has begun to create a cluster, and has not applied the first layout.
+    pub(crate) is_founding: bool,
+}
+
+impl Settings {
+    fn machine_options(&self) -> MachineOptions {
+        let Self { dir, address, data, capacity, bind, rpc_port, s3_port, admin_port, metrics_port, .. } =
+            self.clone();
+        MachineOptions {
+            address,
+            data,
+            capacity,
+            no_start: true,
+            prefix: dir,
+            bind,
+            rpc_port,
+            s3_port,
+            admin_port,
+            metrics_port,
+        }
+    }
+
+    fn init_options(&self) -> InitOptions {
+        InitOptions {
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            recovery_key_file: Some(self.dir.join(local::RECOVERY_KEY)),
+            no_encryption: false,
+            plan_for: None,
+            existing: false,
+            finish: false,
+            config: None,
+            machine: self.machine_options(),
+        }
+    }
+
+    fn machine(&self) -> anyhow::Result<Machine> {
+        Machine::read(Paths::new(&self.dir)?)
+    }
+
+    pub(crate) fn installed(&self) -> anyhow::Result<Installed> {
+        let machine = self.machine()?;
+        Ok(Installed {
+            name: machine.name().to_owned(),
+            has_node: machine.node.config.is_some(),
+            has_gateway: machine.gateway.config.is_some(),
+            is_founding: files::exists(&machine.paths.first_layout())?,
+        })
+    }
+
+    /// Creates a cluster, or continues to.
+    pub(crate) fn init(&self) -> anyhow::Result<()> {
+        let options = self.init_options();
+        let mut installer = Installer::open(&options.machine)?;
+        init::create(&options, &mut installer)?;
+        Ok(files::remove(&installer.machine.paths.unfinished_cluster())?)
+    }
+
+    /// A server that first started without its token has created a cluster of its own, and cannot join another.
+    pub(crate) fn refuse_token_of_another_cluster(&self, token: &Secret) -> anyhow::Result<()> {
+        if let (Some(roster), Ok(token)) = (self.machine()?.roster, token.expose().parse::<Token>()) {
+            anyhow::ensure!(
+                token.is_for(roster.authority().root),
+                "{} already belongs to a cluster, and the join token is for another. To join, use an empty volume. To keep this \
+                 cluster, remove the token",
+                self.dir.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Joins a cluster. A machine that has a node gets only a gateway. A token that it has used already needs no network.
+    pub(crate) async fn join(&self, token: Secret) -> anyhow::Result<()> {
+        let no_storage = self.installed()?.has_node;
+        let mut machine = self.machine_options();
+        if no_storage {
+            (machine.address, machine.data, machine.capacity) = (None, Vec::new(), None);
+        }
+        join::run(&JoinOptions { token: Some(token), token_file: None, no_storage, machine }).await.map(drop)
+    }
+
+    /// Applies the first layout, if that is still due.
+    pub(crate) async fn apply_first_layout(&self, client: &Client) -> anyhow::Result<()> {
+        let machine = self.machine()?;
+        if let Some(layout) = FirstLayout::pending(&self.init_options(), &machine)? {
+            layout.apply(client).await?;
+            files::remove(&machine.paths.first_layout())?;
+        }
+        Ok(())
+    }
+}

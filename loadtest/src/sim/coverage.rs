@@ -1,0 +1,102 @@
+//! The common draw of features, and which pairs of them a set of runs has covered.
+
+use super::knobs::{Knobs, rng};
+use super::options::{Options, Redundancy, Workload, name_of};
+use rand::RngExt as _;
+use std::collections::BTreeSet;
+
+/// Seeds whose draws tell which pairs can occur at all.
+const SAMPLE: u64 = 5_000;
+
+type Pair = (String, String);
+
+impl Options {
+    /// The run of a seed for which nothing else is asked. Each feature is drawn independently, here or in the knobs.
+    pub fn drawn(seed: u64) -> Self {
+        use {
+            Redundancy::{Coding, Copies, Witness},
+            Workload::{Conditional, Objects, Versions},
+        };
+        let random = &mut rng(seed, "features");
+        Self {
+            seed,
+            workload: Some([Objects, Objects, Conditional, Versions][random.random_range(0..4)]),
+            k2v: random.random_bool(0.25),
+            redundancy: [Copies, Copies, Coding, Witness][random.random_range(0..4)],
+            accidents: random.random_bool(0.4),
+            ..Self::default()
+        }
+    }
+}
+
+fn pairs(options: &Options) -> BTreeSet<Pair> {
+    let knobs = Knobs::draw(options);
+    let choices = [
+        ("workload", name_of(&options.workload())),
+        ("redundancy", name_of(&knobs.redundancy)),
+        ("members", name_of(&knobs.members.kind)),
+        ("encryption", name_of(&knobs.encryption.mode)),
+        ("dishonest", name_of(&knobs.encryption.dishonesty)),
+    ];
+    let switches = [
+        ("k2v", options.k2v),
+        ("accidents", options.accidents),
+        ("versioning", knobs.versions),
+        ("monotonic reads", knobs.monotonic),
+        ("index shards", knobs.domain.index_shards > 1),
+        ("layout changes", knobs.layout_every.is_some()),
+        ("nat", !knobs.nat.closed.is_empty()),
+        ("thin links", knobs.thin.is_some()),
+        ("feed", knobs.feed.is_some()),
+        ("webhook", knobs.feed.is_some_and(|feed| feed.has_webhook)),
+        ("replication", knobs.feed.is_some_and(|feed| feed.has_replication)),
+    ];
+    let choices = choices
+        .into_iter()
+        .filter(|(_, value)| value != "off")
+        .map(|(name, value)| format!("{name} {value}"));
+    let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name.to_owned());
+    let features: Vec<String> = choices.chain(switches).collect();
+    let with_later = |(at, one): (usize, &String)| {
+        features[at + 1..].iter().map(|other| (one.clone(), other.clone())).collect::<Vec<_>>()
+    };
+    features.iter().enumerate().flat_map(with_later).collect()
+}
+
+fn possible() -> BTreeSet<Pair> {
+    (0..SAMPLE).flat_map(|seed| pairs(&Options::drawn(seed))).collect()
+}
+
+/// Says how many pairs of features met in these runs, and names those that did not, or else those that did if they are fewer.
+pub(super) fn describe(runs: impl Iterator<Item = Options>) -> String {
+    let (met, possible): (BTreeSet<Pair>, _) =
+        (runs.flat_map(|options| pairs(&options)).collect(), possible());
+    let (covered, missing) = (&possible & &met, &possible - &met);
+    let (title, named) =
+        if missing.len() <= covered.len() { ("not covered", &missing) } else { ("covered", &covered) };
+    let named: Vec<String> = named.iter().map(|(one, other)| format!("{one} + {other}")).collect();
+    let list = if named.is_empty() { String::new() } else { format!("; {title}: {}", named.join(", ")) };
+    format!("{} of {} pairs of features were covered{list}", covered.len(), possible.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coding_and_the_witness_meet_every_other_feature() {
+        let possible = possible();
+        let partners = |feature: &str| -> BTreeSet<&String> {
+            let other = |pair: &&Pair| pair.0 == feature || pair.1 == feature;
+            possible
+                .iter()
+                .filter(other)
+                .map(|(one, other)| if one == feature { other } else { one })
+                .collect()
+        };
+        assert!(partners("redundancy copies").len() > 20);
+        for feature in ["redundancy coding", "redundancy witness"] {
+            assert_eq!(partners(feature), partners("redundancy copies"));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The simulator finds each planted bug, by the symptom that it should have.
+
+use clap::ValueEnum as _;
+use hayloft_loadtest::sim::{Bug, Options, simulate};
+
+/// Any change of timing changes what a seed does, so the listed seed is only where the search begins.
+const SEARCHED_SEEDS: u64 = 100;
+const BRIEF: Option<u64> = Some(5);
+/// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
+const SCRIPTED: [Bug; 10] = [
+    Bug::FollowsForcedLayout,
+    Bug::NoCollectionRounds,
+    Bug::HeardClocksDecide,
+    Bug::ReplayAlone,
+    Bug::PromiseNotDurable,
+    Bug::NoWriteBack,
+    Bug::ChangesUnseen,
+    Bug::SealOldSetOnly,
+    Bug::NoSecondRead,
+    Bug::NeighboursNotReplaced,
+];
+
+fn run(seed: u64, seconds: Option<u64>) -> Options {
+    Options { seed, seconds, ..Options::default() }
+}
+
+/// For bugs that nearly every seed finds.
+fn tiny() -> Options {
+    Options { nodes: Some(3), ..run(0, Some(2)) }
+}
+
+fn is_found(bug: Bug, first: Options, symptom: &str) {
+    let shows_symptom = |seed: &u64| {
+        let report = simulate(&Options { seed: *seed, bug: Some(bug), ..first.clone() });
+        let violations = report.violations.iter().map(ToString::to_string);
+        let reported: Vec<String> = violations.chain(report.faults.iter().cloned()).collect();
+        println!("{bug:?}, seed {seed}: {:?}", reported.first());
+        reported.iter().any(|line| line.contains(symptom))
+    };
+    let found = (first.seed..first.seed + SEARCHED_SEEDS).find(shows_symptom);
+    assert!(found.is_some(), "none of {SEARCHED_SEEDS} seeds reports {symptom:?} for {bug:?}");
+}
+
+macro_rules! planted {
+    ($($test:ident: $bug:ident, $first:expr, $symptom:literal;)*) => {
+        const SEARCHED: &[Bug] = &[$(Bug::$bug),*];
+        $(
+            #[test]
+            fn $test() {
+                is_found(Bug::$bug, $first, $symptom);
+            }
+        )*
+    };
+}
+
+planted! {
+    dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
+    no_fsync: NoFsync, run(31, BRIEF), "which is needed";
+    early_block_deletion: EarlyBlockDeletion, run(18, BRIEF), "which is needed";
+    dropped_epoch_check: DroppedEpochCheck, run(104, None), "not at rest";
+    accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
+    unheld_locks: UnheldLocks, run(4, BRIEF), "deleted under a legal hold";
+    tries_stay: TriesStay, run(4, BRIEF), "nobody was told of";
+    torn_reads: TornReads, run(94, None), "allowed were";
+    written_twice: WrittenTwice, run(5, BRIEF), "twice";
+    invitation_twice: InvitationTwice, run(1, BRIEF), "acknowledged the admission";
+    roster_goes_back: RosterGoesBack, run(0, BRIEF), "has not saved its roster";
+    removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
+    late_counts: LateCounts, run(0, BRIEF), "neither an event nor a gap";
+    seal_not_durable: SealNotDurable, run(66, BRIEF), "gap";
+    cursor_before_delivery: CursorBeforeDelivery, run(0, BRIEF), "the webhook has neither";
+    drop_before_gone: DropBeforeGone, run(0, BRIEF), "neither an event nor a gap";
+    earlier_try_no_event: EarlierTryNoEvent, run(2, BRIEF), "neither an event nor a gap";
+    not_withdrawn: NotWithdrawn, run(15, BRIEF), "an event of the refused request";
+    trim_on_quorum: TrimOnQuorum, run(1, None), "P3: the reference";
+    trim_ignores_references: TrimIgnoresReferences, run(2, None), "P3: the reference";
+    trim_stale_answer: TrimStaleAnswer, run(2, None), "P3: the reference";
+    fragment_counts_as_copy: FragmentCountsAsCopy, run(2, None), "P3: the reference";
+    refer_on_quorum: ReferOnQuorum, run(2, None), "P3: the reference";
+    phase_skips_holder: PhaseSkipsHolder, run(2, None), "P3: the reference";
+    fetch_replaces_fragment: FetchReplacesFragment, run(1, None), "P3: the reference";
+    code_the_envelope: CodeTheEnvelope, run(3, None), "cannot be rebuilt";
+    parity_unchecked: ParityUnchecked, run(1, None), "cannot be rebuilt";
+    row_before_block: RowBeforeBlock, run(0, BRIEF), "stores the row of";
+    etag_in_condition: EtagInCondition, tiny(), "E1: an ETag in hexadecimal was sent";
+    block_key_reused: BlockKeyReused, tiny(), "reused a key and nonce";
+    plaintext_accepted: PlaintextAccepted, tiny(), "E4: an invention took effect";
+    misplaced_accepted: MisplacedAccepted, tiny(), "marked data that is not what was written";
+    retire_early: RetireEarly, tiny(), "E5: ";
+}
+
+#[test]
+fn every_planted_bug_has_a_test() {
+    for bug in Bug::value_variants() {
+        assert!(SEARCHED.contains(bug) || SCRIPTED.contains(bug), "add a test for {bug:?}");
+    }
+}

@@ -1,0 +1,52 @@
+//! Notices two running copies of one storage node (`common/docs/data-safety.md`, "Cloned nodes").
+//!
+//! A node that was rolled back takes a newer incarnation as soon as it hears of it. A caller that keeps presenting an outdated one has therefore
+//! given way to another process with its key.
+
+use hayloft_common::id::NodeId;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long a caller must present an outdated incarnation. It exceeds the deadline of an exchange.
+const MIN_SPAN: Duration = Duration::from_secs(10);
+/// A copy that has not called for this long has stopped.
+const FORGET_AFTER: Duration = Duration::from_mins(1);
+
+struct Sighting {
+    incarnation: u64,
+    first: Duration,
+    last: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Clones(BTreeMap<NodeId, Sighting>);
+
+impl Clones {
+    pub(super) fn note_outdated(&mut self, peer: NodeId, incarnation: u64, now: Duration) {
+        let known = self.0.get(&peer).filter(|known| known.incarnation == incarnation);
+        let first = known.map_or(now, |known| known.first);
+        self.0.insert(peer, Sighting { incarnation, first, last: now });
+    }
+
+    pub(super) fn running(&self, now: Duration) -> Vec<NodeId> {
+        let is_running =
+            |seen: &Sighting| seen.last >= seen.first + MIN_SPAN && now < seen.last + FORGET_AFTER;
+        self.0.iter().filter(|(_, seen)| is_running(seen)).map(|(peer, _)| *peer).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_caller_that_stays_outdated_is_a_clone() {
+        let (mut clones, peer, at) = (Clones::default(), NodeId([1; 32]), Duration::from_secs);
+        clones.note_outdated(peer, 3, at(0));
+        clones.note_outdated(peer, 7, at(100));
+        assert_eq!(clones.running(at(101)), [], "two rollbacks");
+        clones.note_outdated(peer, 7, at(112));
+        assert_eq!(clones.running(at(113)), [peer]);
+        assert_eq!(clones.running(at(200)), []);
+    }
+}
