@@ -4,6 +4,7 @@ import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import subprocess
 import urllib.error
@@ -17,6 +18,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from conftest import BIN, has_ended, wait_for
 from ports import free_port
+from shares import eventually
 
 USER, PASSWORD = "backup@example.org", "Winter2026! p@ss#word$1"
 KEY = {"HAYLOFT_ACCESS_KEY": USER, "HAYLOFT_SECRET_KEY": PASSWORD}
@@ -280,6 +282,28 @@ def test_one_directory_grows_to_three_homes(new_server: NewServer, tmp_path: pat
     lyon.stop()
     lyon.start(HAYLOFT_JOIN_TOKEN=json.loads(paris.run("--json", "invite", "lyon", "--gateway"))["token"]).ready()
     lyon.client().put_object(Bucket="photos", Key="b")
+
+
+def test_a_copy_of_a_running_node_is_reported(new_server: NewServer) -> None:
+    paris = new_server()
+    paris.start(**KEY, HAYLOFT_BUCKETS="photos", HAYLOFT_PUBLIC_ADDRESS=paris.rpc).ready()
+    lyon, _ = (
+        new_server(name).start(HAYLOFT_JOIN_TOKEN=json.loads(paris.run("--json", "invite", name))["token"]).ready()
+        for name in ("lyon", "nantes")
+    )
+    eventually(lambda: paris.run("layout", "apply", "--copies", "3"))
+    paris.run("layout", "wait")
+    lyon.stop()
+    clone = new_server("clone")
+    shutil.copytree(lyon.dir, clone.dir, symlinks=True)
+    config = clone.dir / "etc/hayloft/storage.toml"
+    config.write_text(config.read_text().replace(str(lyon.dir), str(clone.dir)).replace(lyon.rpc, clone.rpc))
+    lyon.start().ready()
+    clone.start(HAYLOFT_ADMIN_API_BIND_ADDR=f"127.0.0.1:{free_port()}").ready()
+    wait_for(lambda: "Two copies of" in paris.run("status"), 120)
+    paris.client().put_object(Bucket="photos", Key="a", Body=b"hay" * 100_000)
+    clone.stop()
+    assert len(paris.client().get_object(Bucket="photos", Key="a")["Body"].read()) == 300_000
 
 
 def count_objects(server: Server) -> int | None:
