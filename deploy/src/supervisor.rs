@@ -283,11 +283,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn leftovers_are_stopped_and_strangers_are_not() {
+    async fn leftovers_are_stopped_and_other_processes_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("a/config.toml");
         let mut ours = sleeper(&config);
-        let mut stranger = sleeper(&dir.path().join("b"));
+        let mut unrelated = sleeper(&dir.path().join("b"));
         // A shell is not running its command line yet right after the spawn.
         while !runs_with(ours.id(), &config) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -299,13 +299,13 @@ mod tests {
             log: None,
             is_gateway: false,
         };
-        let pids = serde_json::to_vec(&[entry("a", ours.id()), entry("b", stranger.id())]).unwrap();
+        let pids = serde_json::to_vec(&[entry("a", ours.id()), entry("b", unrelated.id())]).unwrap();
         std::fs::write(dir.path().join("pids.json"), pids).unwrap();
         stop_leftovers(dir.path()).await.unwrap();
         assert_eq!(ours.wait().unwrap().signal(), Some(15));
-        assert!(stranger.try_wait().unwrap().is_none());
-        stranger.kill().unwrap();
-        stranger.wait().unwrap();
+        assert!(unrelated.try_wait().unwrap().is_none());
+        unrelated.kill().unwrap();
+        unrelated.wait().unwrap();
         assert!(!dir.path().join("pids.json").exists());
     }
 }

@@ -104,21 +104,20 @@ pub(super) async fn protect(
         return Err(error.context("the bucket could not be protected, and was deleted again"));
     }
     let (json, key) = super::bucket_key::create(client, name, bucket).await?;
-    let text = format!(
-        "Bucket {name} created (id {id}). Deleted and overwritten objects can be restored for {days} days:\n\
-         `hayloft bucket restore {name} --at TIME`.\n\n\
-         Key for the backup program:\n  Access key id:     {}\n  Secret access key: {}\n\n\
-         Only a key that owns the bucket can remove this protection: do not give such a key to a machine that is backed up.\n",
-        key.access_key_id,
-        key.secret_access_key.as_deref().unwrap_or("(not shown)"),
-    );
     let text = if shows_settings {
         format!(
             "# Bucket {name} is created, with a key. Deleted and overwritten objects can be restored for {days} days.\n{}",
             super::bucket_key::settings(client, name, &key)
         )
     } else {
-        text
+        format!(
+            "Bucket {name} created (id {id}). Deleted and overwritten objects can be restored for {days} days:\n\
+         `hayloft bucket restore {name} --at TIME`.\n\n\
+         Key for the backup program:\n  Access key id:     {}\n  Secret access key: {}\n\n\
+         Only a key that owns the bucket can remove this protection: do not give such a key to a machine that is backed up.\n",
+            key.access_key_id,
+            key.secret_access_key.as_deref().unwrap_or("(not shown)"),
+        )
     };
     Ok(Report::new(json!({"bucket": bucket, "key": json}), text))
 }

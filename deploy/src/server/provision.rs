@@ -40,7 +40,8 @@ async fn find_key(client: &Client, id: &str) -> Result<Option<KeyInfo>, ClientEr
 
 async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
     let (id, secret) = (&key.id, key.secret.as_ref().map(Secret::expose).unwrap_or_default());
-    if find_key(client, id).await?.is_none() {
+    let mut found = find_key(client, id).await?;
+    if found.is_none() {
         let import = ImportKey {
             access_key_id: id.clone(),
             secret_access_key: secret.to_owned(),
@@ -52,8 +53,9 @@ async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
             Err(error) if error.is_conflict() => {}
             Err(error) => return Err(error.into()),
         }
+        found = find_key(client, id).await?;
     }
-    let Some(info) = find_key(client, id).await? else {
+    let Some(info) = found else {
         eprintln!(
             "Warning: the declared key {id} was deleted, and its ID cannot be used again. Declare another, or none."
         );

@@ -43,7 +43,7 @@ impl Gateway {
             "`hayloft init --existing` runs on a gateway's machine, and needs its configuration (--config)",
         )?;
         let client = local_api::gateway(&config, connection)?;
-        let info: RosterInfo = read(Endpoint::GetRoster, &client.get(Endpoint::GetRoster, &[]).await?)?;
+        let info = crate::ctl::machines::roster_info(&client).await?;
         anyhow::ensure!(
             config.rpc_secret().is_none_or(|secret| secret.cluster_id() == info.cluster_id),
             "the gateway at {} belongs to another cluster than {}: check --admin-url and --config",
