@@ -174,6 +174,9 @@ def test_commands_wait_for_the_start_and_a_token_of_another_cluster_is_refused(n
     lyon.stop()
     token = json.loads(paris.run("--json", "invite", "lyon"))["token"]
     assert "use an empty volume" in lyon.fails(HAYLOFT_JOIN_TOKEN=token)
+    joining = new_server("joining").start(HAYLOFT_JOIN_TOKEN=token)
+    wait_for((joining.dir / ".starting").exists)
+    assert "Storage node: " in joining.run("status")
     assert "keeps its policy" not in lyon.start(HAYLOFT_BUCKETS="site:download").ready().log.read_text()
 
 

@@ -19,7 +19,7 @@ use crate::setup::unattended::{Installed, Settings};
 use crate::supervisor::{self, Daemon, Fleet, SUPERVISED, Stop};
 use anyhow::{Context as _, bail};
 use declared::{Declared, KEY_VARIABLES};
-use hayloft_common::config::GatewayConfig;
+use hayloft_common::config::{GatewayConfig, StorageConfig};
 use hayloft_common::env::{BackOff, Env};
 use members::Members;
 use std::process::Stdio;
@@ -100,6 +100,12 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
             result => return result,
         }
     }
+}
+
+/// Whether a daemon listens on `bind` within [`MAX_HOLD`].
+async fn opens_soon(bind: &str) -> bool {
+    let is_open = async || Ok(TcpStream::connect(local::from_this_machine(bind)).await?);
+    tokio::time::timeout(MAX_HOLD, retry(is_open)).await.is_ok()
 }
 
 impl Server<'_> {
@@ -266,6 +272,13 @@ impl Server<'_> {
     async fn announce(&self, installed: &Installed) -> anyhow::Result<()> {
         let dir = &self.settings.dir;
         if !installed.has_gateway {
+            let admin = StorageConfig::open(&dir.join(local::STORAGE_CONFIG))?.config.admin;
+            if let Some(bind) = &admin.api_bind_addr
+                && !opens_soon(bind).await
+            {
+                eprintln!("Warning: the storage node is not up yet: see its messages.");
+                return Ok(());
+            }
             eprintln!(
                 "Hayloft runs as the storage node {}. Manage the cluster on a gateway's machine.",
                 installed.name
@@ -275,8 +288,7 @@ impl Server<'_> {
         let config = self.gateway_config()?;
         let s3 =
             self.options.s3_address()?.map_or(config.s3_api.api_bind_addr, |address| address.to_string());
-        let is_open = async || Ok(TcpStream::connect(local::from_this_machine(&s3)).await?);
-        if tokio::time::timeout(MAX_HOLD, retry(is_open)).await.is_err() {
+        if !opens_soon(&s3).await {
             eprintln!("Warning: S3 is not open yet: see the gateway's messages.");
             return Ok(());
         }
