@@ -22,7 +22,7 @@ pub(crate) async fn keep(gateway: &Gateway, bucket: &Bucket, status: VersioningS
     gateway.objects.versioning_began(bucket).await.unwrap();
 }
 
-async fn list(gateway: &Gateway, bucket: &Bucket, max: usize) -> Vec<VersionEntry> {
+pub(crate) async fn list(gateway: &Gateway, bucket: &Bucket, max: usize) -> Vec<VersionEntry> {
     let (mut all, mut start) = (Vec::new(), VersionStart::Beginning);
     loop {
         let list = ListVersions { max, start, ..ListVersions::default() };
@@ -40,7 +40,7 @@ async fn list(gateway: &Gateway, bucket: &Bucket, max: usize) -> Vec<VersionEntr
     }
 }
 
-fn deletion(key: &str, version: Option<VersionName>) -> Deletion {
+pub(crate) fn deletion(key: &str, version: Option<VersionName>) -> Deletion {
     Deletion { key: key.to_owned(), version, ..Deletion::default() }
 }
 

@@ -19,6 +19,7 @@ mod domain_references;
 mod domain_shards;
 mod domain_support;
 mod domain_tombstones;
+mod domain_version_races;
 mod domain_versions;
 mod domain_windows;
 mod http_backpressure;

@@ -1,39 +1,63 @@
-//! The simulator is deterministic, and passes its regression seeds (`seeds/sim.txt`).
+//! The simulator is deterministic, and random runs of every feature pass. Past bugs have scripted scenarios: `src/sim/regressions`.
 //! `deploy/scripts/test.sh simulator` runs some more seeds; for a campaign see the README.
 
 use clap::ValueEnum;
-use hayloft_loadtest::sim::{Dishonesty, Encryption, Members, Options, Redundancy, Workload, simulate};
-use std::collections::BTreeMap;
+use hayloft_loadtest::sim::{
+    Dishonesty, Encryption, Members, Options, Redundancy, Report, Workload, simulate,
+};
+use std::ops::Range;
 use std::process::Command;
 
 /// Seeds that run each time, and for how many virtual seconds. The first runs with all tests.
 const FIRST: u64 = 1_000;
-const OTHERS: std::ops::Range<u64> = 1_001..1_006;
+const OTHERS: Range<u64> = 1_001..1_006;
 /// A seed that plans a second machine for a token, and a removal.
 const JOINING: u64 = 1;
 /// A seed whose feed has a webhook and replication, and one whose feed is trimmed to a single event.
 const WITH_TARGETS: u64 = 5;
 const WITH_TRIMMING: u64 = 16;
 const SECONDS: u64 = 5;
+/// Any change of timing changes what a seed does, so a test's seed is only where the search for a suitable run begins.
+const SEARCHED_SEEDS: u64 = 100;
 
 fn options(seed: u64) -> Options {
     Options { seed, seconds: Some(SECONDS), ..Options::default() }
 }
 
-/// Runs a seed, which must pass and have done each of these operations.
-fn passes(options: Options, done: &[&str]) {
-    let seed = options.seed;
-    let report = simulate(&options);
+/// Runs a seed, which must pass.
+fn run(options: &Options) -> Report {
+    let report = simulate(options);
     assert!(
         report.passed(),
-        "seed {seed} fails:\n{}replay with: hayloft-loadtest sim {}",
+        "seed {} fails:\n{}replay with: hayloft-loadtest sim {}",
+        options.seed,
         report.explain(3),
         options.arguments()
     );
-    for operation in done {
-        let count = report.counts.get(*operation).copied().unwrap_or_default();
-        assert!(count > 0, "seed {seed}: no {operation}");
+    report
+}
+
+/// Runs seeds from that of `options` onwards, until `missing` returns nothing for one. Every run must pass.
+fn search<'a>(mut options: Options, mut missing: impl FnMut(&Report) -> Vec<&'a str>) -> Options {
+    for _ in 0..SEARCHED_SEEDS {
+        let missing = missing(&run(&options));
+        if missing.is_empty() {
+            return options;
+        }
+        println!("seed {} lacks {missing:?}", options.seed);
+        options.seed += 1;
     }
+    panic!("none of {SEARCHED_SEEDS} seeds does what the test needs");
+}
+
+fn not_done<'a>(report: &Report, operations: &[&'a str]) -> Vec<&'a str> {
+    let is_missing = |operation: &&str| report.counts.get(*operation).is_none_or(|count| *count == 0);
+    operations.iter().copied().filter(is_missing).collect()
+}
+
+/// Runs seeds until one has done all of these operations.
+fn passes(first: Options, done: &[&str]) {
+    search(first, |report| not_done(report, done));
 }
 
 fn plain(seed: u64) {
@@ -155,12 +179,6 @@ fn more_seeds_pass_on_thin_links() {
 }
 
 #[test]
-fn a_bridge_proposes_no_layout_when_slow_links_delay_the_storage_nodes() {
-    let report = simulate(&Options { seed: 1014, seconds: Some(10), thin: Some(true), ..Options::default() });
-    assert!(report.passed(), "{}", report.explain(3));
-}
-
-#[test]
 fn machines_join_and_are_removed_behind_nat() {
     let options = Options { members: Some(Members::Joining), nat: Some(true), ..options(JOINING) };
     let done = ["put: ok", "join: admitted", "join: token was used", "removal: cut off", "roles: refused"];
@@ -253,39 +271,36 @@ fn more_seeds_pass_with_k2v() {
     OTHERS.take(2).for_each(items);
 }
 
-/// What the seeds have done in total. Each must pass.
-fn with_shares(seeds: std::ops::Range<u64>) -> BTreeMap<String, u64> {
-    let mut counts = BTreeMap::new();
+/// Runs all of `seeds`, and then further ones until each of these operations was done in some run.
+fn with_shares(seeds: Range<u64>, done: &[&str]) {
+    let options = |seed| Options { seed, shares: true, ..Options::default() };
+    let (next, mut missing) = (options(seeds.end), done.to_vec());
     for seed in seeds {
-        let report = simulate(&Options { seed, shares: true, ..Options::default() });
-        let replay = format!("hayloft-loadtest sim --seed {seed} --shares");
-        assert!(report.passed(), "seed {seed} fails:\n{}replay with: {replay}", report.explain(3));
-        for (name, count) in report.counts {
-            *counts.entry(name).or_default() += count;
-        }
+        missing = not_done(&run(&options(seed)), &missing);
     }
-    counts
+    if !missing.is_empty() {
+        search(next, |report| {
+            missing = not_done(report, &missing);
+            missing.clone()
+        });
+    }
 }
 
 #[test]
 fn coded_data_survives_the_destruction_of_a_zone() {
-    let counts = with_shares(0..4);
-    for done in ["shares: trims to a fragment", "shares: trims to nothing", "shares: rebuilt reads"] {
-        assert!(counts.contains_key(done), "no {done}: {counts:?}");
-    }
+    with_shares(0..4, &["shares: trims to a fragment", "shares: trims to nothing", "shares: rebuilt reads"]);
 }
 
 #[test]
 #[ignore = "long: deploy/scripts/test.sh simulator"]
 fn more_seeds_pass_with_shares() {
-    let counts = with_shares(4..40);
-    assert!(counts.contains_key("shares: spool refusals"), "{counts:?}");
-    for trigger in ["an answer", "a trim", "a layout phase"] {
-        assert!(
-            counts.contains_key(&format!("shares: zones destroyed after {trigger}")),
-            "{trigger}: {counts:?}"
-        );
-    }
+    let done = [
+        "shares: spool refusals",
+        "shares: zones destroyed after an answer",
+        "shares: zones destroyed after a trim",
+        "shares: zones destroyed after a layout phase",
+    ];
+    with_shares(4..40, &done);
 }
 
 #[test]
@@ -296,49 +311,31 @@ fn the_same_seed_gives_the_same_log_with_shares() {
     assert_eq!(one.len(), other.len());
 }
 
-/// The lines of a seed file, each with its second column and the options that the first and third give.
-fn seed_lines(file: &str) -> impl Iterator<Item = (&str, &str, Options)> {
-    file.lines().filter(|line| !line.starts_with('#')).map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [seed, name, seconds, _description, ..] = words[..] else {
-            panic!("a column is missing: {line}")
-        };
-        let seconds = (seconds != "-").then(|| seconds.parse().expect(line));
-        (line, name, Options { seed: seed.parse().expect(line), seconds, ..Options::default() })
-    })
-}
-
-/// Runs the regression seeds of these workloads.
-fn regression_seeds_pass(is_selected: impl Fn(Workload) -> bool) {
-    let (mut ran, mut failures) = (0, Vec::new());
-    for (line, name, options) in seed_lines(include_str!("../seeds/sim.txt")) {
-        let words: Vec<&str> = name.split('+').collect();
-        let workload = Workload::from_str(words[0], false).expect(line);
-        if is_selected(workload) {
-            let k2v = words.contains(&"k2v");
-            let encryption = (!words.contains(&"encryption")).then_some(Encryption::Off);
-            let feed = Some(words.contains(&"feed"));
-            let thin = Some(words.contains(&"thin"));
-            let report =
-                simulate(&Options { workload: Some(workload), k2v, feed, thin, encryption, ..options });
-            ran += 1;
-            if !report.passed() {
-                failures.push(format!("{line}\n{}", report.explain(3)));
-            }
-        }
+/// Runs seeds that draw their own features and duration. They are split over several tests so that they run in parallel.
+fn drawn(seeds: Range<u64>) {
+    for seed in seeds {
+        run(&Options::drawn(seed));
     }
-    assert!(ran > 0, "no seed was selected");
-    assert!(failures.is_empty(), "these seeds fail again:\n{}", failures.join("\n"));
 }
 
 #[test]
-fn regression_seeds_pass_with_versions() {
-    regression_seeds_pass(|workload| workload == Workload::Versions);
+fn drawn_seeds_0_to_4_pass() {
+    drawn(0..5);
 }
 
 #[test]
-fn regression_seeds_pass_with_other_workloads() {
-    regression_seeds_pass(|workload| workload != Workload::Versions);
+fn drawn_seeds_5_to_9_pass() {
+    drawn(5..10);
+}
+
+#[test]
+fn drawn_seeds_10_to_14_pass() {
+    drawn(10..15);
+}
+
+#[test]
+fn drawn_seeds_15_to_19_pass() {
+    drawn(15..20);
 }
 
 #[test]
@@ -377,7 +374,14 @@ fn the_same_seed_gives_the_same_log_in_two_processes() {
 #[test]
 fn a_seed_with_several_readers_of_one_feed_is_deterministic_and_passes() {
     let options = Options { workload: Some(Workload::Versions), feed: Some(true), ..options(261_227_110) };
+    // The log begins with what the seed has drawn.
+    let options = search(options, |report| {
+        if report.log.contains("readers: 2") {
+            not_done(report, &["feed: event"])
+        } else {
+            vec!["a second reader"]
+        }
+    });
     is_deterministic(&options);
-    let report = simulate(&Options { seconds: None, ..options });
-    assert!(report.passed(), "{}", report.explain(3));
+    run(&Options { seconds: None, ..options });
 }

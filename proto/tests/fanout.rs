@@ -321,6 +321,21 @@ async fn nodes_that_are_behind_are_given_a_moment() {
     assert!(matches!(soon(read(&cluster)).await, Err(FanoutError::NoQuorum { .. })));
 }
 
+/// A node that gets partitions back is not ready until it has dropped its old rows of them.
+#[tokio::test(start_paused = true)]
+async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_down() {
+    const NOT_READY: Duration = Duration::from_secs(4);
+    let env = Env { net: Arc::new(MemoryNet::default()), ..Env::real() };
+    let (cluster, nodes) = cluster_with(env, Some("down")).await;
+    nodes[0].set(Manner::Behind(usize::MAX));
+    let mut write = std::pin::pin!(write(&cluster));
+    assert!(tokio::time::timeout(NOT_READY, &mut write).await.is_err(), "the write is still waiting");
+    assert!(nodes[0].epochs.lock().unwrap().len() > 1, "the node has refused it");
+    nodes[0].set(Manner::Well);
+    assert_eq!(write.await.unwrap(), 2);
+    assert!(nodes[2].epochs.lock().unwrap().is_empty());
+}
+
 #[tokio::test(start_paused = true)]
 async fn every_call_of_a_try_carries_the_epoch_of_the_sets_it_counts_by() {
     let (cluster, nodes) = cluster().await;

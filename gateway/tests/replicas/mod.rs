@@ -14,6 +14,7 @@ mod conditional;
 mod feed;
 mod items;
 mod replica;
+mod scripted;
 mod uplink;
 mod workers;
 

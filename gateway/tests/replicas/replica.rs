@@ -17,6 +17,7 @@ use hayloft_proto::message::table::{
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Direction, Engine as _, KeyRange, Space, Step, View as _};
 use hayloft_storage::tables::queue::{self, Kind, Work};
+use hayloft_storage::tables::stored::Stored;
 use hayloft_storage::tables::{Applied, Overlay, Tables, TablesError, key};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -185,6 +186,14 @@ impl Replica {
     pub(super) fn collect(&mut self) {
         let overlay = Overlay::new(&self.engine);
         self.blocks.retain(|block, _| self.tables.is_referred(&overlay, block).unwrap());
+    }
+
+    pub(super) fn collect_tombstone<R: Row>(&self, row: &R) {
+        let key = self.tables.key(&row.partition_key(), &row.sort_key());
+        let key = key.as_bytes();
+        let value = self.engine.get(Space::Table(R::TABLE), key).unwrap().unwrap();
+        let hash = Stored::parse(R::TABLE, key, &value).unwrap().hash;
+        assert!(self.commit(|overlay| self.tables.collect(overlay, R::TABLE, key, hash, 0)).unwrap());
     }
 
     /// Live references.

@@ -1,0 +1,63 @@
+//! Scripted scenarios for bugs that random runs have found.
+//!
+//! Any change of timing changes what a seed does, so a seed cannot guard against a bug. Each scenario here builds its situation step by
+//! step, and asserts that the situation arose before it checks the outcome. Races between single messages of versioned writes are
+//! scripted in `gateway/tests/domain_version_races.rs`.
+
+mod nodes;
+mod references;
+mod simulator;
+
+use super::clients::Site;
+use super::knobs::Knobs;
+use super::net::HostId;
+use super::quiet::on_a_changed_cluster;
+use super::world::{World, role};
+use hayloft_common::layout::{Phase, StagedChanges};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs `test` on a cluster with one gateway and no random faults.
+fn scenario<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
+    let change = |knobs: &mut Knobs| {
+        knobs.victims = None;
+        change(knobs);
+    };
+    on_a_changed_cluster((None, &[Duration::ZERO], true), change, test);
+}
+
+async fn wait_until(what: &str, timeout: Duration, done: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !done() {
+        assert!(start.elapsed() < timeout, "timed out after {timeout:?} waiting until {what}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn is_serving(world: &World, host: HostId) -> bool {
+    world.node(host).is_some_and(|node| node.control.synced() > 0 && node.control.not_serving().is_empty())
+}
+
+/// Applies the second layout, which adds each host to the given zone.
+async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
+    let manager = world.front(0).unwrap().layout;
+    let add = |staged: &mut StagedChanges, stamp| {
+        for (host, zone) in zones {
+            staged.stage_role(world.id(*host), Some(role(*zone, 1 << 40)), stamp);
+        }
+    };
+    manager.stage(add).await.unwrap();
+    manager.apply(2).await.unwrap();
+}
+
+async fn wait_for_second_layout(world: &World) {
+    let is_stable = |host| {
+        let layout = world.membership(host).unwrap().cluster().layout();
+        layout.current.version == 2 && layout.phase == Phase::Stable
+    };
+    wait_until("the layout is stable", 5 * MINUTE, || world.hosts().all(is_stable)).await;
+}

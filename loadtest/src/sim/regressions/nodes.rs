@@ -1,0 +1,74 @@
+//! Refills and layout changes.
+
+use super::{MINUTE, SECOND, add_nodes, is_serving, scenario, wait_for_second_layout, wait_until};
+use crate::history::State;
+use crate::sim::knobs::Knobs;
+use crate::sim::net::HostId;
+use crate::sim::options::Members;
+use crate::sim::quiet::BLOCK;
+use hayloft_common::layout::may_advance;
+use std::collections::BTreeSet;
+use tokio::time::sleep;
+
+/// A refill needs both other nodes. If the node without its disk discarded its metadata too, neither could ever be refilled.
+#[test]
+fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
+    const WIPED: HostId = 0;
+    const UNPLUGGED: HostId = 1;
+    scenario(
+        |_| {},
+        |site| async move {
+            let world = &site.world;
+            assert!(site.put("t", 0, "key", BLOCK as u64 / 2, 0).await);
+            sleep(5 * SECOND).await;
+            world.crash(WIPED, true, 0);
+            world.crash(UNPLUGGED, true, 0);
+            world.metadata(WIPED).wipe();
+            world.disk(UNPLUGGED, 0).unplug();
+            world.start(WIPED);
+            world.start(UNPLUGGED);
+            // Longer than a node waits for a disk if the others can refill it.
+            sleep(6 * MINUTE).await;
+            assert!(!world.node(WIPED).unwrap().control.layout_store.lost().is_empty());
+            assert!(world.node(UNPLUGGED).unwrap().control.pending_replay.load().is_some());
+
+            world.disk(UNPLUGGED, 0).plug_in();
+            wait_until("both nodes serve", 5 * MINUTE, || {
+                is_serving(world, WIPED) && is_serving(world, UNPLUGGED)
+            })
+            .await;
+            world.crash(2, true, 0);
+            assert!(matches!(site.get("t", 0, "key", None).await, Ok(State::Present { .. })));
+        },
+    );
+}
+
+#[test]
+fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
+    const NEW: HostId = 3;
+    const BRIDGE: HostId = 4;
+    let change = |knobs: &mut Knobs| {
+        knobs.members.kind = Members::Roster;
+        assert_eq!((knobs.add_node(0, 0), knobs.add_bridge(0, 0)), (NEW, BRIDGE));
+    };
+    scenario(change, |site| async move {
+        let world = &site.world;
+        // The bridge learns that a phase is complete before the storage nodes can agree on the next one.
+        for from in 0..BRIDGE {
+            (0..BRIDGE).for_each(|to| world.network.set_extra(from, to, SECOND));
+        }
+        add_nodes(world, &[(NEW, 0)]).await;
+        let bridge = world.membership(BRIDGE).unwrap();
+        let could_propose = || may_advance(&bridge.cluster().layout(), &bridge.progress(), &BTreeSet::new());
+        wait_until("the bridge sees a complete phase", 5 * MINUTE, could_propose).await;
+        (0..BRIDGE).for_each(|host| world.pause(host, true));
+        // A node leaves two seconds to each of the four others before it proposes.
+        sleep(9 * SECOND).await;
+        assert!(could_propose());
+
+        (0..BRIDGE).for_each(|host| world.pause(host, false));
+        world.network.heal_all();
+        wait_for_second_layout(world).await;
+        assert_eq!(world.forbidden(), 0);
+    });
+}
