@@ -1,16 +1,21 @@
 //! Conditional writes: one winner of a race, counters that count what was acknowledged, conditions on every kind of write,
 //! names of buckets.
+use crate::domain_support::stopping::Stopping;
 use crate::domain_support::*;
+use crate::domain_versions::keep;
 use crate::replicas::Replicas;
 use futures::StreamExt as _;
 use futures::future::join_all;
+use hayloft_common::limits::MAX_ROW_BLOCKS;
+use hayloft_common::schema::setting::VersioningStatus;
 use hayloft_common::schema::{BlockOwner, KeyId, ObjectMetadata};
 use hayloft_gateway::domain::{
     BodyChecks, Bucket, CompleteUpload, Condition, CopyObject, CreateUpload, Deletion, DomainError, Gateway,
-    IdempotencyToken, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone,
+    IdempotencyToken, ListVersions, NamedPart, NewBucket, NewKey, Precondition, PurgedVersion, PutDone,
     RequestedEncryption, UploadRef,
 };
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 async fn put_if(
     gateway: &Arc<Gateway>,
@@ -423,5 +428,58 @@ async fn a_call_that_took_effect_succeeds_again() {
         assert!(is_404(
             &gateway.objects.delete_if(&bucket, "lock", Some(call("e", Precondition::Present))).await
         ));
+    }
+}
+
+async fn count_versions(gateway: &Gateway, bucket: &Bucket) -> usize {
+    let list = ListVersions { max: 100, ..ListVersions::default() };
+    gateway.objects.list_versions(bucket, list).await.unwrap().entries.len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletions_of_versions_outlast_a_faster_writer() {
+    // A replica that does not answer may hold a refused attempt, which makes the outcome unknown.
+    for has_dead_replica in [false, true] {
+        let (store, bucket) = (Stopping::new(&Arc::new(Replicas::new(3, 8))), bucket(1));
+        store.inner.set_dead(0, has_dead_replica);
+        let gateway = Gateway::new(hayloft_common::env::Env::real(), store.clone(), config());
+        keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+        let deletion = |version| Deletion { key: "k".into(), version, ..Deletion::default() };
+        let mut versions = Vec::new();
+        for n in 0..4 {
+            versions.push(deletion(Some(put(&gateway, &bucket, "k", &[n]).await.unwrap().version)));
+        }
+        let marker = gateway.objects.remove(&bucket, deletion(None)).await.unwrap().marker;
+        store.rivals.store(120, Ordering::SeqCst);
+        assert_eq!(gateway.objects.remove(&bucket, deletion(marker)).await.unwrap().marker, marker);
+        assert_eq!(store.rivals.swap(120, Ordering::SeqCst), 0);
+        let latest = versions.pop().unwrap();
+        for outcome in gateway.objects.remove_many(&bucket, versions).await {
+            outcome.result.unwrap();
+        }
+        store.rivals.store(u64::MAX, Ordering::SeqCst);
+        let error = gateway.objects.remove(&bucket, latest).await.unwrap_err();
+        assert!(matches!(error, DomainError::Contention | DomainError::Overtaken), "{error}");
+        assert_eq!(count_versions(&gateway, &bucket).await, 1);
+        assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), [3]);
+    }
+}
+
+#[tokio::test]
+async fn replacing_an_object_from_before_versioning_needs_none_of_its_blocks() {
+    // The larger object has a manifest.
+    for size in [2500, (MAX_ROW_BLOCKS + 1) * 1000] {
+        let store = Arc::new(Replicas::new(3, 9));
+        let (gateway, bucket) = (gateway(&store), bucket(1));
+        for key in ["deleted", "replaced"] {
+            put(&gateway, &bucket, key, &noise(size, 1)).await.unwrap();
+        }
+        keep(&gateway, &bucket, VersioningStatus::Enabled).await;
+        (0..3).for_each(|replica| store.spoil_blocks(replica, true));
+        let transfers = || ["get_block", "put_block"].map(|call| store.calls().get(call).copied());
+        let before = transfers();
+        gateway.objects.delete(&bucket, "deleted").await.unwrap();
+        put(&gateway, &bucket, "replaced", b"new").await.unwrap();
+        assert_eq!((transfers(), count_versions(&gateway, &bucket).await), (before, 4));
     }
 }

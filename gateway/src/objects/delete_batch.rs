@@ -84,13 +84,17 @@ impl Objects {
             for (position, entry) in chunk {
                 let name = entry.version.filter(|name| entry.condition.is_none() && names.contains(name));
                 let done = match (name, &removed) {
+                    (None, _) | (_, Err(DomainError::Contention)) => None,
+                    // The shared write may have taken effect, so only a success is certain.
+                    (Some(_), Err(DomainError::Overtaken)) => Some(
+                        Box::pin(self.remove(bucket, (*entry).clone())).await.or(Err(DomainError::Overtaken)),
+                    ),
                     (Some(_), Err(error)) => Some(Err(error.clone())),
                     (Some(name), Ok(rows)) => {
                         let mut versions = rows.iter().filter_map(ObjectRow::live);
                         let version = versions.find(|version| is_named(version, name));
                         version.map(|version| Ok(Deleted { marker: version.is_marker().then_some(name) }))
                     }
-                    (None, _) => None,
                 };
                 let result = match done {
                     Some(result) => result,

@@ -7,9 +7,16 @@ use super::version::{born, is_named, slot_of};
 use super::{Objects, change};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
+use crate::rows::compare_and_set::Repeats;
 use crate::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// For how long a deletion that lost to other writers is started again, and after what pause. Clients commonly time out after a minute.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The rows that delete a version, and what the caller needs to know before it writes them.
 struct Removal {
@@ -104,6 +111,9 @@ impl Objects {
 
     /// Permanently deletes a version or a delete marker, unless it is locked. If it was the latest, the previous
     /// version takes its place. Does nothing if it is not of the kind `only`. Three or four round trips.
+    ///
+    /// Garbage collection writes the key's row once for each deleted version, and needs fewer round trips to do so. Even a sole
+    /// client can therefore lose all attempts of a write, so the deletion is repeated.
     pub(super) async fn remove_version(
         &self,
         bucket: &Bucket,
@@ -111,16 +121,34 @@ impl Objects {
         deletion: &Deletion,
         only: VersionKind,
     ) -> Result<Deleted, DomainError> {
-        let key = &deletion.key;
         let mut plan =
             RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
+        let (began, mut repeats, mut may_be_deleted) = (Instant::now(), Repeats::new(&self.rows), false);
+        loop {
+            let error = match self.try_remove_version(&mut plan).await {
+                Ok(deleted) => return Ok(deleted),
+                Err(error) => error,
+            };
+            may_be_deleted |= matches!(error, DomainError::Overtaken);
+            let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
+            if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && repeats.take()) {
+                // A refusal would promise that no earlier write took effect.
+                return Err(if may_be_deleted { DomainError::Overtaken } else { error });
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn try_remove_version(&self, plan: &mut RemoveVersion<'_>) -> Result<Deleted, DomainError> {
+        let (bucket, name, deletion) = (plan.bucket, plan.name, plan.deletion);
+        let key = &deletion.key;
         let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
-        let mut outcome = write.run(&mut plan).await?;
+        let mut outcome = write.run(plan).await?;
         if matches!(outcome, Outcome::Aborted(NotRemoved::Retained)) {
             // Storage nodes refuse to delete a retained version too, so its retention has to end first.
             self.end_governance(bucket, key, name).await?;
             write = self.rows.begin_write(shard_of(bucket, key), key).await?;
-            outcome = write.run(&mut plan).await?;
+            outcome = write.run(plan).await?;
         }
         match outcome {
             Outcome::Committed(_) => Ok(plan.deleted),

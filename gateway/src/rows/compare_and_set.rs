@@ -31,13 +31,14 @@ impl Repeats {
     /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
     /// Returns any other error, and this one too once no repeat is left.
     pub(crate) fn allow_after(&mut self, error: DomainError) -> Result<(), DomainError> {
-        match error {
-            DomainError::Overtaken if self.0 > 0 => {
-                self.0 -= 1;
-                Ok(())
-            }
-            error => Err(error),
-        }
+        if matches!(error, DomainError::Overtaken) && self.take() { Ok(()) } else { Err(error) }
+    }
+
+    /// Uses up one repeat, if one is left.
+    pub(crate) fn take(&mut self) -> bool {
+        let is_left = self.0 > 0;
+        self.0 -= usize::from(is_left);
+        is_left
     }
 }
 

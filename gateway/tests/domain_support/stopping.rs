@@ -61,12 +61,21 @@ pub(crate) struct Stopping {
     hook: Mutex<Option<(&'static str, usize, Hook)>>,
     /// References can't be written.
     pub(crate) no_references: AtomicBool,
+    /// During so many more reads of a row, another writer invalidates the ballot of the latest conditional write.
+    pub(crate) rivals: AtomicU64,
+    latest_write: Mutex<Option<(HybridClock, ReadRow)>>,
 }
 
 impl Stopping {
     pub(crate) fn new(inner: &Arc<Replicas>) -> Arc<Self> {
         let (hook, no_references) = (Mutex::new(None), AtomicBool::new(false));
-        Arc::new(Self { inner: inner.clone(), hook, no_references })
+        Arc::new(Self {
+            inner: inner.clone(),
+            hook,
+            no_references,
+            rivals: AtomicU64::new(0),
+            latest_write: Mutex::new(None),
+        })
     }
 
     /// Does something once, when the next `call` has been answered.
@@ -145,10 +154,16 @@ impl Store for Stopping {
         floor: Stamp,
         tried: Option<Tried>,
     ) -> Box<dyn Conditional> {
+        *self.latest_write.lock().unwrap() = Some((clock.clone(), read.clone()));
         self.inner.conditional(clock, read, wanted, floor, tried)
     }
 
     async fn read_row(&self, read: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
+        let latest_write = self.latest_write.lock().unwrap().clone();
+        if let Some((clock, row)) = latest_write.filter(|_| self.rivals.load(Ordering::SeqCst) > 0) {
+            self.rivals.fetch_sub(1, Ordering::SeqCst);
+            self.inner.conditional(&clock, row, Wanted::Anything, Stamp::ZERO, None).prepare().await.unwrap();
+        }
         let replies = self.inner.read_row(read).await;
         self.done("read_row");
         replies
