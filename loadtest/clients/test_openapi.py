@@ -187,6 +187,7 @@ def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
     api("LaunchRepairOperation", {"repairType": {"scrub": "start"}})
     api("LaunchRepairOperation", {"repairType": "verify"})
     api("GetVerification")
+    api("GetMetadataTrustPreview", node="*")
     api("ListWorkers", {"busyOnly": True})
     api("GetWorkerInfo", {"id": 0}, node="self")
     (variables,) = api("GetWorkerVariable", {}, node="self")["success"].values()

@@ -133,6 +133,7 @@ endpoints! {
     RetryBlockResync POST,
     PurgeBlocks POST,
     CreateMetadataSnapshot POST,
+    GetMetadataTrustPreview GET,
     GetVerification GET,
     ListEvents GET,
     GetBucketOrigin GET,

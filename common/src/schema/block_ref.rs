@@ -18,8 +18,7 @@ pub struct BlockRefRow {
     pub block: Hash,
     /// [`ObjectVersion::blocks_id`], or the id of a part.
     pub version: VersionId,
-    /// When the reference was made, in milliseconds by the writer's wall clock: uncommitted versions are
-    /// looked for by age.
+    /// When the reference was made, in milliseconds by the writer's wall clock, or [`BlockRefRow::LOSS_ACKNOWLEDGED`].
     pub created_ms: u64,
     /// Identifies the row that decides whether the version is still live.
     pub owner: BlockOwner,
@@ -27,6 +26,16 @@ pub struct BlockRefRow {
     /// It only ever rises. A block is coded if all its live references are.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
     pub class: StorageClass,
+}
+
+impl BlockRefRow {
+    /// The `created_ms` of a reference whose block an operator has declared lost, while a lock or snapshot keeps its version. It wins
+    /// every merge. Earlier releases replicate it without acting on it, whereas they would refuse a row with another field.
+    pub const LOSS_ACKNOWLEDGED: u64 = u64::MAX;
+
+    pub fn is_loss_acknowledged(&self) -> bool {
+        self.created_ms == Self::LOSS_ACKNOWLEDGED
+    }
 }
 
 /// The row that decides whether a version lives.

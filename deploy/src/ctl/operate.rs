@@ -12,8 +12,8 @@ use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
     BlockDetails, BlockError, Endpoint, GetBlockInfo, GetWorkerVariable, LaunchRepairOperation,
-    ListWorkersRequest, PerNode, PurgedBlocks, RepairType, Retried, RetryBlockResync, ScrubCommand,
-    SetWorkerVariable, Snapshot, Worker, WorkerState,
+    ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType, Retried, RetryBlockResync,
+    ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -146,7 +146,8 @@ pub enum BlockCommand {
         #[command(flatten)]
         on: OnNodes,
     },
-    /// Purge blocks that the nodes cannot restore: deletes every object and aborts every upload that references them
+    /// Purge blocks that the nodes cannot restore: deletes every object and aborts every upload that references them. A version
+    /// that a lock or snapshot protects is kept, and its loss is acknowledged
     Purge {
         /// The blocks' hashes
         #[arg(required = true)]
@@ -166,7 +167,7 @@ pub enum MetaCommand {
         on: OnNodes,
     },
     /// Mark a node's lost or restored metadata as complete, when no other node can resynchronize it. Acknowledged writes
-    /// that only the other nodes held are lost
+    /// that only the other nodes held are lost. Without --yes, shows what is at risk
     Trust {
         /// The storage node: its machine name, host name, id, or at least 8 digits of its id
         node: String,
@@ -426,10 +427,18 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             }
             let json = client.post(Endpoint::PurgeBlocks, &[], hashes).await?;
             let done: PurgedBlocks = read(Endpoint::PurgeBlocks, &json)?;
-            let text = format!(
+            let mut text = format!(
                 "{} blocks purged: {} objects deleted, {} uploads aborted.\n",
                 done.blocks_purged, done.objects_deleted, done.uploads_deleted
             );
+            if done.versions_kept > 0 {
+                let _ = writeln!(
+                    text,
+                    "{} versions are kept by a lock or snapshot. They stay unreadable, and their loss is acknowledged.",
+                    done.versions_kept
+                );
+            }
+            text += "Run `hayloft verify` to check for further losses, and to clear a failed verification.\n";
             Ok(Report::new(json, text))
         }
     }
@@ -457,9 +466,13 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
     let doubt = if silent.is_empty() {
         String::new()
     } else {
-        format!(", although nodes that did not answer may have them ({})", list(silent))
+        format!(", although nodes that did not answer may have the blocks ({})", list(silent))
     };
-    Ok(format!("delete every object that needs one of {} blocks ({}){doubt}", hashes.len(), list(keys)))
+    Ok(format!(
+        "delete every object that needs one of {} blocks ({}), or acknowledge its loss if a lock or snapshot keeps it{doubt}",
+        hashes.len(),
+        list(keys)
+    ))
 }
 
 fn block_details(node: &str, info: &BlockDetails) -> String {
@@ -488,15 +501,30 @@ fn block_details(node: &str, info: &BlockDetails) -> String {
     text
 }
 
+/// What trusting a node would lose, as a report that asks for confirmation.
+async fn trust_preview(client: &Client, node: &str, on: &OnNodes) -> Report {
+    let (json, lines) = match get::<MetadataTrustPreview>(client, Endpoint::GetMetadataTrustPreview, on).await
+    {
+        Ok((json, PerNode { success, error })) => {
+            let unknown = error.values().map(|error| format!("The loss is unknown: {error}."));
+            (json, success.into_values().flat_map(|preview| preview.message).chain(unknown).collect())
+        }
+        // An older gateway has no preview, and a token may not cover it.
+        Err(error) => (Value::Null, vec![format!("The loss is unknown: {error:#}.")]),
+    };
+    let what = format!("mark the metadata of {node} as complete, even if writes are missing from it");
+    let refusal = confirm(false, &what).err().map(|error| error.to_string());
+    Report { json, text: lines.join("\n") + "\n", refusal }
+}
+
 pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Result<Report> {
     let on = match command {
         MetaCommand::Snapshot { on } => on,
         MetaCommand::Trust { node, yes } => {
-            confirm(
-                *yes,
-                &format!("mark the metadata of {node} as complete, even if writes are missing from it"),
-            )?;
             let on = OnNodes { node: Some(node.clone()) };
+            if !yes {
+                return Ok(trust_preview(client, node, &on).await);
+            }
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, answers) =
                 change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;

@@ -394,6 +394,7 @@ impl Admin {
             Endpoint::RetryBlockResync => json(&self.retry_blocks(call).await?),
             Endpoint::PurgeBlocks => json(&self.purge_blocks(call).await?),
             Endpoint::CreateMetadataSnapshot => json(&self.snapshot(call).await?),
+            Endpoint::GetMetadataTrustPreview => json(&self.preview_trust(call).await?),
             Endpoint::GetVerification => json(&self.verification(call).await?),
             Endpoint::ListEvents => json(&self.list_events(call).await?),
             Endpoint::GetBucketOrigin => json(&self.bucket_origin(call).await?),

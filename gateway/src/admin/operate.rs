@@ -2,15 +2,17 @@
 
 use super::search::ambiguous;
 use super::{Admin, AdminError, Call};
-use crate::domain::PurgedVersion;
+use crate::domain::{DomainError, PurgedVersion};
 use hayloft_common::block;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::Loss;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
 use hayloft_proto::admin::{
     BlockDetails, BlockError, BlockVersion, GetBlockInfo, GetWorkerInfo, GetWorkerVariable,
-    LaunchRepairOperation, ListWorkersRequest, PerNode, PurgedBlocks, RepairType, Retried, RetryBlockResync,
-    ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker, WorkerLastError, WorkerState,
+    LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType,
+    Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker,
+    WorkerLastError, WorkerState,
 };
 use hayloft_proto::body::Body;
 use hayloft_proto::fanout::FanoutError;
@@ -135,6 +137,28 @@ impl Admin {
         self.ask(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 
+    pub(super) async fn preview_trust(
+        &self,
+        call: &Call,
+    ) -> Result<PerNode<MetadataTrustPreview>, AdminError> {
+        let nodes = self.nodes(call)?;
+        self.monitor.poll_nodes().await;
+        let facts = self.monitor.facts();
+        let mut out = PerNode { success: BTreeMap::new(), error: BTreeMap::new() };
+        for id in nodes {
+            if let Some(node) = facts.nodes.get(&id)
+                && let Some(report) = node.current()
+            {
+                // Any of the node's rows may be missing, so it does not count as a copy.
+                let loss = facts.loss_without(&[id].into());
+                out.success.insert(id, trust_preview(report.not_serving.len(), loss));
+            } else {
+                out.error.insert(id, "the node did not answer".to_owned());
+            }
+        }
+        Ok(out)
+    }
+
     pub(super) async fn list_workers(&self, call: &Call) -> Result<PerNode<Vec<Worker>>, AdminError> {
         let request: ListWorkersRequest =
             if call.body.is_empty() { ListWorkersRequest::default() } else { call.json()? };
@@ -224,43 +248,33 @@ impl Admin {
         self.ask(call, retry, DEADLINE, |count| Retried { count }).await
     }
 
-    /// Gives up blocks that are lost for good: deletes every object version that needs one of them.
+    /// Gives up blocks that are lost for good: deletes every object version that needs one of them. A version that a lock or
+    /// snapshot protects is kept, and its loss is acknowledged.
     pub(super) async fn purge_blocks(&self, call: &Call) -> Result<PurgedBlocks, AdminError> {
         let blocks: BTreeSet<Hash> = call.json()?;
         for block in &blocks {
             self.refuse_readable(*block).await?;
         }
-        let mut out = PurgedBlocks::default();
+        let (mut out, mut kept) = (PurgedBlocks::default(), BTreeSet::new());
         for block in blocks {
-            let info = self.ask(call, wire::ReadBlockInfo { block }, DEADLINE, |info| info).await?;
-            if info.success.is_empty() {
-                return Err(AdminError::unavailable(format!(
-                    "cannot purge block {block}: no storage node answered. Check `hayloft status`, then try again"
-                )));
-            }
-            let references: BTreeMap<_, _> = info
-                .success
-                .into_values()
-                .flat_map(|info| info.references)
-                .filter(|reference| !reference.deleted)
-                .map(|reference| (reference.version, reference.owner))
-                .collect();
             out.blocks_purged += 1;
-            for (version, owner) in references {
-                out.block_refs_purged += 1;
-                match self.gateway.overlay.purge_version(version, &owner).await? {
-                    PurgedVersion::Object => {
-                        out.objects_deleted += 1;
-                        out.versions_deleted += 1;
+            for reference in self.gateway.objects.references_to(block).await? {
+                match self.gateway.overlay.purge_version(reference.version, &reference.owner).await {
+                    Ok(PurgedVersion::Object) => out.objects_deleted += 1,
+                    Ok(PurgedVersion::Upload) => out.uploads_deleted += 1,
+                    Ok(PurgedVersion::Gone) => {}
+                    Err(DomainError::Locked { .. }) => {
+                        kept.insert(reference.version);
+                        self.gateway.objects.acknowledge_loss(reference).await?;
+                        continue;
                     }
-                    PurgedVersion::Upload => {
-                        out.uploads_deleted += 1;
-                        out.versions_deleted += 1;
-                    }
-                    PurgedVersion::Gone => {}
+                    Err(error) => return Err(error.into()),
                 }
+                out.block_refs_purged += 1;
             }
         }
+        out.versions_deleted = out.objects_deleted + out.uploads_deleted;
+        out.versions_kept = kept.len() as u64;
         Ok(out)
     }
 
@@ -301,6 +315,28 @@ impl Admin {
     pub(super) async fn verification(&self, call: &Call) -> Result<PerNode<Verification>, AdminError> {
         self.ask(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await
     }
+}
+
+/// `loss` is that of giving up the node, which does not serve `waiting` partitions.
+fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
+    let [at_risk, rows, recent_writes, blocks] =
+        [loss.affected, loss.rows, loss.recent_writes, loss.blocks].map(|count| count.min(waiting));
+    let mut message = Loss { rows: 0, recent_writes, blocks, ..loss }.lines();
+    if rows > 0 {
+        message.push(format!(
+            "Every write that this node lacks is lost in {rows} of {} partitions, because no other node serves them.",
+            loss.partitions
+        ));
+    }
+    let advice = match (waiting, at_risk) {
+        (0, _) => "The node serves all its partitions, so nothing is lost.",
+        (_, 0) => {
+            "The other nodes have all data, and can refill this one. Wait for that: until then, trusting it lets reads miss writes."
+        }
+        _ => "Deleted objects can also reappear. If another node can be brought back, do that instead.",
+    };
+    message.push(advice.to_owned());
+    MetadataTrustPreview { partitions_waiting: waiting, partitions_at_risk: at_risk, message }
 }
 
 fn details(info: wire::BlockInfo) -> BlockDetails {
@@ -349,4 +385,27 @@ fn shown(workers: Vec<wire::WorkerInfo>) -> Vec<Worker> {
         eta_secs: worker.eta_secs,
     };
     (0..).zip(workers).map(show).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trust_risks_only_partitions_that_wait_and_that_other_nodes_cannot_restore() {
+        let none = Loss { partitions: 8, ..Loss::default() };
+        let alone = Loss { affected: 8, rows: 8, ..none };
+        for (waiting, loss, at_risk, text) in [
+            (0, alone, 0, "nothing is lost"),
+            (8, none, 0, "can refill"),
+            (3, alone, 3, "lacks is lost in 3 of 8"),
+            (8, Loss { affected: 5, recent_writes: 5, ..none }, 5, "Recent writes can be lost in 5 of 8"),
+        ] {
+            let preview = trust_preview(waiting, loss);
+            assert!(
+                preview.partitions_at_risk == at_risk && preview.message[0].contains(text),
+                "{preview:?}"
+            );
+        }
+    }
 }

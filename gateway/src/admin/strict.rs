@@ -84,6 +84,7 @@ fn ours(endpoint: Endpoint) -> &'static [&'static str] {
         ],
         E::ListWorkers | E::GetWorkerInfo => &["items", "bytes", "etaSecs"],
         E::ListBlockErrors => &["lastError"],
+        E::PurgeBlocks => &["versionsKept"],
         E::GetBlockInfo => &["fragment"],
         E::GetClusterLayout | E::UpdateClusterLayout | E::RevertClusterLayout | E::ApplyClusterLayout => &[
             "replicationFactor",

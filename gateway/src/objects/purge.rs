@@ -4,8 +4,10 @@ use super::Objects;
 use super::types::{Deletion, VersionName};
 use crate::control::types::Bucket;
 use crate::error::DomainError;
+use crate::rows::read::Reading;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
-use hayloft_common::schema::{BlockOwner, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
+use hayloft_common::schema::{BlockOwner, BlockRefRow, ObjectRow, PartRow, Row as _, UploadRow, UploadState};
 
 /// The result of purging a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +21,19 @@ pub enum PurgedVersion {
 }
 
 impl Objects {
+    /// All live references to a block.
+    pub async fn references_to(&self, block: Hash) -> Result<Vec<BlockRefRow>, DomainError> {
+        let read =
+            self.rows.read_range::<BlockRefRow>(Reading::Plain, &block.0, Vec::new(), None, usize::MAX);
+        Ok(read.await?.0.into_iter().filter(BlockRefRow::is_live).collect())
+    }
+
+    /// Records that the block of a version which cannot be deleted is lost. The reference stays live, so nodes keep what they have of
+    /// the block.
+    pub async fn acknowledge_loss(&self, reference: BlockRefRow) -> Result<(), DomainError> {
+        self.rows.write_merge(&BlockRefRow { created_ms: BlockRefRow::LOSS_ACKNOWLEDGED, ..reference }).await
+    }
+
     /// Whether an object's version still has the blocks whose references carry `blocks_id`. It loses them when it is encrypted.
     pub(crate) async fn has_blocks(
         &self,
@@ -30,7 +45,7 @@ impl Objects {
     }
 
     /// Deletes the object or aborts the upload whose references carry `version`, provided that they still do. An object that
-    /// is overwritten concurrently survives.
+    /// is overwritten concurrently survives. Fails with `Locked` if a lock or snapshot protects the version.
     pub async fn purge_version(
         &self,
         version: VersionId,

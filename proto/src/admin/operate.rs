@@ -196,6 +196,20 @@ pub struct PurgedBlocks {
     pub objects_deleted: u64,
     pub uploads_deleted: u64,
     pub versions_deleted: u64,
+    /// *Extension*: versions that a lock or snapshot keeps. Their loss is acknowledged instead.
+    #[serde(default)]
+    pub versions_kept: u64,
+}
+
+/// Response of GetMetadataTrustPreview (*extension*), for each node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct MetadataTrustPreview {
+    /// Partitions that the node does not serve, because its metadata may be incomplete.
+    pub partitions_waiting: usize,
+    /// At most so many of those cannot be restored from the other nodes.
+    pub partitions_at_risk: usize,
+    pub message: Vec<String>,
 }
 
 /// Response of CreateMetadataSnapshot.

@@ -20,6 +20,19 @@ pub struct References {
 }
 
 impl Tables {
+    /// Whether `block` has no live reference but those whose loss an operator has acknowledged. A damaged reference may be any.
+    pub fn is_given_up(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<bool, TablesError> {
+        let base = self.key(block.as_bytes(), &[]).base().to_vec();
+        let is_needed =
+            overlay.any_with_prefix(Space::Table(TableId::BlockRef), &base, &mut |key, value| {
+                !Stored::parse(TableId::BlockRef, key, value).is_ok_and(|stored| {
+                    !stored.live
+                        || stored.decode_short::<BlockRefRow>(key).is_ok_and(|row| row.is_loss_acknowledged())
+                })
+            })?;
+        Ok(!is_needed)
+    }
+
     /// Reads the live references to `block`.
     pub fn references(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<References, TablesError> {
         let base = self.key(block.as_bytes(), &[]).base().to_vec();

@@ -24,6 +24,22 @@ const LOST_BLOCK: &str = "block without a good copy on any node";
 const NEEDS_ABSENT: &str = "block that needs an unreachable node";
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
+const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
+
+/// A list of unreadable objects in the report.
+struct List {
+    kinds: &'static [&'static str],
+    heading: &'static str,
+    field: &'static str,
+}
+
+const TO_RESTORE: List =
+    List { kinds: &[LOST_BLOCK, NEEDS_ABSENT], heading: "Objects to restore", field: "lostObjects" };
+const ACKNOWLEDGED: List = List {
+    kinds: &["acknowledged loss"],
+    heading: "Unreadable versions whose loss was acknowledged",
+    field: "acknowledgedLosses",
+};
 
 /// The kinds of finding that have advice of their own.
 const ADVICE: [(&str, &str); 4] = [
@@ -68,16 +84,22 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         if answers.success.iter().any(running) {
             continue;
         }
-        let (wrong, lost) = (count_wrong(&answers), lost_objects(&answers));
-        let buckets = if lost.is_empty() { BTreeMap::new() } else { bucket_names(client).await };
-        let text = format!("{}{}\n{}", found(&answers), show_lost(&lost, &buckets), verdict(&answers, wrong));
+        let lists = [TO_RESTORE, ACKNOWLEDGED].map(|list| (lost_objects(&list, &answers), list));
+        let has_losses = lists.iter().any(|(lost, _)| !lost.is_empty());
+        let buckets = if has_losses { bucket_names(client).await } else { BTreeMap::new() };
+        let listed: String = lists.iter().map(|(lost, list)| show_lost(list, lost, &buckets)).collect();
+        let wrong = count_wrong(&answers);
+        let text = format!("{}{listed}\n{}", found(&answers), verdict(&answers, wrong));
         if let Some(json) = json.as_object_mut() {
-            let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
-            json.insert("lostObjects".into(), objects.collect());
-            json.insert(
-                "isLostListComplete".into(),
-                (!wrong_by_kind(&answers).contains_key(UNLISTED)).into(),
-            );
+            for (lost, list) in &lists {
+                let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
+                json.insert(list.field.into(), objects.collect());
+            }
+            let is_cut = answers.success.values().any(|findings| {
+                findings.wrong.contains_key(UNLISTED)
+                    || findings.samples.iter().any(|sample| sample == ACKNOWLEDGED_UNLISTED)
+            });
+            json.insert("isLostListComplete".into(), (!is_cut).into());
         }
         let mut report = report(json, text, &answers);
         if wrong > 0 && report.refusal.is_none() {
@@ -108,19 +130,16 @@ fn count_wrong(answers: &PerNode<Verification>) -> u64 {
 }
 
 /// The object and the block that a sample of a lost block names.
-fn lost_block(sample: &str) -> Option<(&str, &str)> {
-    let (block, object) = sample
-        .strip_prefix(LOST_BLOCK)
-        .or(sample.strip_prefix(NEEDS_ABSENT))?
-        .strip_prefix(": ")?
-        .split_once(", of ")?;
+fn lost_block<'a>(list: &List, sample: &'a str) -> Option<(&'a str, &'a str)> {
+    let (_, text) = sample.split_once(": ").filter(|(kind, _)| list.kinds.contains(kind))?;
+    let (block, object) = text.split_once(", of ")?;
     Some((object, block))
 }
 
 /// Each object that some node names, with one of its lost blocks.
-fn lost_objects(answers: &PerNode<Verification>) -> BTreeMap<&str, &str> {
+fn lost_objects<'a>(list: &List, answers: &'a PerNode<Verification>) -> BTreeMap<&'a str, &'a str> {
     let samples = answers.success.values().flat_map(|findings| &findings.samples);
-    samples.map(String::as_str).filter_map(lost_block).collect()
+    samples.filter_map(|sample| lost_block(list, sample)).collect()
 }
 
 /// An object that a node has named as `object "KEY" in bucket ID[, version ID | , unfinished upload ID]`, for scripts.
@@ -163,17 +182,17 @@ async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
     buckets.into_iter().filter_map(name).collect()
 }
 
-fn show_lost(lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String, String>) -> String {
+fn show_lost(list: &List, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String, String>) -> String {
     let named = |object: &str| {
         let (key, place) = object.rsplit_once(" in bucket ")?;
         let (id, version) = place.split_at(place.find(',').unwrap_or(place.len()));
         Some(format!("{key} in bucket {}{version}", buckets.get(id)?))
     };
-    let mut text = String::from(if lost.is_empty() {
-        ""
+    let mut text = if lost.is_empty() {
+        String::new()
     } else {
-        "\nObjects to restore, each with one of its lost blocks:\n"
-    });
+        format!("\n{}, each with one of its lost blocks:\n", list.heading)
+    };
     for (&object, block) in lost {
         let object = named(object).unwrap_or_else(|| object.to_owned());
         let _ = writeln!(text, "  {}: {}", shown(&object), shown(block));
@@ -231,7 +250,10 @@ fn found(answers: &PerNode<Verification>) -> String {
         for (kind, count) in &findings.pending {
             *kinds.entry(("pending", kind.as_str())).or_default() += count;
         }
-        let others = findings.samples.iter().filter(|sample| lost_block(sample).is_none());
+        let others = findings
+            .samples
+            .iter()
+            .filter(|sample| lost_block(&TO_RESTORE, sample).or(lost_block(&ACKNOWLEDGED, sample)).is_none());
         samples.extend(others.map(|sample| format!("  {}: {}\n", node.short(), shown(sample))));
     }
     let mut text = table.to_string();
@@ -278,7 +300,11 @@ mod tests {
         let answers = PerNode { success, error: BTreeMap::new() };
         assert_eq!(count_wrong(&answers), 3);
         assert!(found(&answers).ends_with("on any node: at least 3\n"));
-        let text = show_lost(&lost_objects(&answers), &[("01".to_owned(), "photos".to_owned())].into());
+        let text = show_lost(
+            &TO_RESTORE,
+            &lost_objects(&TO_RESTORE, &answers),
+            &[("01".to_owned(), "photos".to_owned())].into(),
+        );
         let lines: Vec<&str> = text.lines().skip(2).collect();
         assert_eq!(
             lines,

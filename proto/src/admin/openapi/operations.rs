@@ -282,6 +282,11 @@ impl Operation {
                     .query(&[NODE])
                     .body::<api::LaunchRepairOperation>()
             }
+            E::GetMetadataTrustPreview => Self::new::<api::PerNode<api::MetadataTrustPreview>>(
+                "Nodes",
+                "Show what the repair `trustLost` would lose",
+            )
+            .query(&[NODE]),
             E::GetVerification => Self::new::<api::PerNode<api::Verification>>(
                 "Nodes",
                 "Get the findings of the latest verification",
@@ -331,7 +336,7 @@ impl Operation {
             }
             E::PurgeBlocks => Self::new::<api::PurgedBlocks>(
                 "Blocks",
-                "Permanently delete every object version that uses one of these blocks, unless one of the blocks can be read",
+                "Permanently delete every object version that uses one of these blocks, unless one of the blocks can be read. Versions under a lock or snapshot are kept, and their loss is acknowledged",
             )
             .query(&[NODE])
             .body::<Vec<Hash>>(),

@@ -5,7 +5,7 @@ use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::tables::queue::Work;
 use crate::tables::stored::Stored;
-use crate::tables::{TablesError, key};
+use crate::tables::{Overlay, Tables, TablesError, key};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
@@ -91,7 +91,7 @@ pub fn not_queued(
 }
 
 /// Those of `blocks` that cannot be rebuilt from what this node and the other holders of the partition have. None as long as one of them
-/// does not answer, unless the operator has skipped it.
+/// does not answer, unless the operator has skipped it, or has taken its role and purged the block.
 pub async fn lost(
     node: &Arc<Node>,
     layout: &ActiveLayout,
@@ -113,7 +113,14 @@ pub async fn lost(
         let question: Vec<Hash> = lost.keys().copied().collect();
         for some in question.chunks(MAX_ASKED) {
             let answer = pull::ask(node, source, &HaveBlocks { blocks: some.to_vec() }).await;
-            let Ok(answer) = answer else { return BTreeSet::new() };
+            let Ok(answer) = answer else {
+                if layout.newest().roles.contains_key(&peer) {
+                    return BTreeSet::new();
+                }
+                let purged = given_up(node, layout, question.clone()).await;
+                lost.retain(|block, _| purged.contains(block));
+                break;
+            };
             if answer.have.len() != some.len() {
                 return BTreeSet::new();
             }
@@ -124,4 +131,15 @@ pub async fn lost(
         lost.retain(|_, known| *known != Share::Whole);
     }
     lost.into_keys().collect()
+}
+
+async fn given_up(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
+    let tables = Tables::new(layout.current.bits);
+    let read = pull::reading(node, move |node| {
+        let view = node.rows.engine.snapshot();
+        let overlay = Overlay::new(&*view);
+        let is_given_up = |block: &Hash| tables.is_given_up(&overlay, block).unwrap_or(false);
+        Ok(blocks.into_iter().filter(is_given_up).collect::<BTreeSet<_>>())
+    });
+    read.await.unwrap_or_default()
 }

@@ -152,7 +152,7 @@ async fn lacking(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, Worke
             let key = work.key(tables.partition(block.as_bytes()));
             let queued = view.get(Space::Queue, &key)?.and_then(|entry| codec::decode(&entry).ok());
             let entry = queued.unwrap_or(Entry { work, queued_ms: 0 });
-            tasks.push(Task { key: key.into(), entry, block, action });
+            tasks.push(Task { key: key.into(), entry, block, action, is_loss_acknowledged: false });
         }
         Ok(tasks)
     })

@@ -4,6 +4,7 @@
 //!   one, or rebuilt from fragments. The node stores its share, and never less than it had. The local copy is read to check it. Within a batch, the blocks with the fewest remaining copies come first.
 //! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`), except for those at risk.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
+//! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.
 //! - Nothing is fetched for partitions that this node does not replicate.
 //!
 //! Failures are retried indefinitely with a backoff per block, and an entry stays queued until it is done. The worker reads the queue
@@ -14,7 +15,7 @@ use super::former_members;
 use super::pull::reading;
 use super::read_ahead::Source;
 use super::resync_order::{Ranked, holders, rank};
-use super::resync_queue::{Action, Page, Task, read_page};
+use super::resync_queue::{Action, Page, Task, forget_purged, read_page};
 use super::resync_window::{FetchWindow, Slot, UNIT_BYTES};
 use crate::blocks::{BlockError, Location};
 use crate::commit::Job;
@@ -89,6 +90,8 @@ struct State {
     has_read_ahead: bool,
     /// The former replicas that have lost blocks of the present page.
     offers: BTreeMap<Hash, Vec<NodeId>>,
+    /// When the lost blocks are next checked for a purge.
+    next_review: Duration,
 }
 
 impl Worker for Resync {
@@ -122,14 +125,21 @@ impl Worker for Resync {
 impl Resync {
     async fn read_page(&self, background: &Arc<Background>) -> Result<Page, WorkerError> {
         let node = &background.node;
-        let (from, waiting) = {
-            let mut state = self.0.lock();
-            (state.from.clone(), std::mem::take(&mut state.waiting))
-        };
         let (now, now_ms) = (node.env.now(), node.env.wall_millis());
+        let (from, waiting, is_review_due) = {
+            let mut state = self.0.lock();
+            let is_review_due = now >= state.next_review;
+            if is_review_due {
+                state.next_review = now + IDLE;
+            }
+            (state.from.clone(), std::mem::take(&mut state.waiting), is_review_due)
+        };
         let tables = node.rows.plane()?.tables;
         let this = background.clone();
         let read = reading(node, move |_| {
+            if is_review_due {
+                forget_purged(&this, tables)?;
+            }
             let page = read_page(&this, tables, from, &waiting, now, now_ms);
             page.map(|page| (page, waiting))
         });
@@ -248,8 +258,8 @@ impl Resync {
     /// The tasks whose blocks are lost but offered by a former replica, and the others.
     async fn split_offered(&self, background: &Background, tasks: Vec<Task>) -> (Vec<Task>, Vec<Task>) {
         let lost = if tasks.is_empty() { BTreeSet::new() } else { background.block_work.lost() };
-        let blocks: Vec<Hash> =
-            tasks.iter().map(|task| task.block).filter(|block| lost.contains(block)).collect();
+        let is_lost = |task: &&Task| task.is_loss_acknowledged || lost.contains(&task.block);
+        let blocks: Vec<Hash> = tasks.iter().filter(is_lost).map(|task| task.block).collect();
         let offers = former_members::offers(&background.node, &blocks).await;
         let split = tasks.into_iter().partition(|task| offers.contains_key(&task.block));
         self.0.lock().offers = offers;
@@ -470,6 +480,8 @@ fn note(
     done: Result<bool, WorkerError>,
 ) -> Option<(Bytes, Entry)> {
     let node = &background.node;
+    let is_given_up = task.is_loss_acknowledged && matches!(done, Err(WorkerError::NoCopyElsewhere));
+    let done = if is_given_up { Ok(true) } else { done };
     match done {
         Ok(done) => {
             background.block_work.clear(&task.block);

@@ -39,6 +39,8 @@ pub(super) struct Task {
     pub(super) entry: Entry,
     pub(super) block: Hash,
     pub(super) action: Action,
+    /// The task is done if no node has the block.
+    pub(super) is_loss_acknowledged: bool,
 }
 
 /// A part of the queue, judged.
@@ -115,13 +117,27 @@ pub(super) fn read_page(
     for (key, entry, block) in entries {
         let age = now_ms.saturating_sub(entry.queued_ms);
         if let Some(action) = judge(&background.node, tables, &overlay, &block, age >= grace_ms)? {
-            page.tasks.push(Task { key, entry, block, action });
+            let is_referred = matches!(action, Action::Fetch(_) | Action::Check(_));
+            let is_loss_acknowledged = is_referred && tables.is_given_up(&overlay, &block)?;
+            page.tasks.push(Task { key, entry, block, action, is_loss_acknowledged });
         } else {
             page.wait(Duration::from_millis(grace_ms.saturating_sub(age)).max(Duration::from_secs(1)));
             page.waiting.push((block, entry.queued_ms));
         }
     }
     Ok(page)
+}
+
+/// Forgets the failures of lost blocks that were purged, so that health does not report them until their backoff ends. Blocks its thread.
+pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(), TablesError> {
+    let view = background.node.rows.engine.snapshot();
+    let overlay = Overlay::new(&*view);
+    for block in background.block_work.lost() {
+        if tables.is_given_up(&overlay, &block)? {
+            background.block_work.clear(&block);
+        }
+    }
+    Ok(())
 }
 
 /// What to do about a block; `None`: not yet.

@@ -271,7 +271,8 @@ async fn reference_has_block(
 ) -> Result<Wrong, WorkerError> {
     let block = reference.block;
     let held = node.blocks.held(node.blocks.locate(block).await?);
-    if held == Share::Whole {
+    // An acknowledged loss is named by the node that adds up the shares.
+    if held == Share::Whole || reference.is_loss_acknowledged() {
         return Ok(None);
     }
     let target = node.blocking(move |node| Ok(node.target_share(&*node.rows.engine.snapshot(), &block)?));

@@ -12,6 +12,8 @@ const SAMPLES: usize = 20;
 const MAX_LOST_BYTES: usize = 4 << 20;
 pub(super) const LOST_BLOCK: &str = "block without a good copy on any node";
 pub(super) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+const ACKNOWLEDGED: &str = "acknowledged loss";
+const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
 
@@ -23,11 +25,35 @@ pub struct Verification(Mutex<State>);
 struct State {
     findings: Findings,
     cursor: Option<Cursor>,
-    /// A sample for each object that cannot be read, by the text that names the object.
-    lost: BTreeMap<String, String>,
-    lost_bytes: usize,
+    lost: ObjectList,
+    acknowledged: ObjectList,
     /// Those of the last round that was finished.
     problems: u64,
+}
+
+/// A sample for each object that cannot be read, by the text that names the object.
+#[derive(Default)]
+struct ObjectList {
+    samples: BTreeMap<String, String>,
+    bytes: usize,
+    unlisted: u64,
+}
+
+impl ObjectList {
+    /// `text` names a block and its object.
+    fn add(&mut self, kind: &str, text: &str) {
+        let object = text.split_once(", of ").map_or(text, |(_, object)| object);
+        if self.samples.contains_key(object) {
+            return;
+        }
+        if self.bytes < MAX_LOST_BYTES {
+            let sample = format!("{kind}: {text}");
+            self.bytes += sample.len();
+            self.samples.insert(object.to_owned(), sample);
+        } else {
+            self.unlisted += 1;
+        }
+    }
 }
 
 /// Where a verification is.
@@ -51,7 +77,12 @@ impl Verification {
         let state = self.0.lock();
         let mut findings = state.findings.clone();
         if !findings.running {
-            findings.samples.extend(state.lost.values().cloned());
+            findings
+                .samples
+                .extend(state.lost.samples.values().chain(state.acknowledged.samples.values()).cloned());
+            findings
+                .samples
+                .extend((state.acknowledged.unlisted > 0).then(|| ACKNOWLEDGED_UNLISTED.to_owned()));
         }
         findings
     }
@@ -71,7 +102,7 @@ impl Verification {
         let round = state.findings.round + 1;
         let progress = (0, partitions.len() as u64 + 1);
         state.findings = Findings { round, running: true, progress, ..Findings::default() };
-        (state.lost, state.lost_bytes) = (BTreeMap::new(), 0);
+        (state.lost, state.acknowledged) = (ObjectList::default(), ObjectList::default());
         state.cursor =
             Some(Cursor { round, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
     }
@@ -93,17 +124,17 @@ impl Verification {
         findings.block_bytes += found.block_bytes;
         for (kind, text) in found.wrong {
             *findings.wrong.entry(kind.into()).or_default() += 1;
-            let sample = format!("{kind}: {text}");
-            match text.split_once(", of ").filter(|_| [LOST_BLOCK, NEEDS_ABSENT].contains(&kind)) {
-                Some((_, object)) if state.lost.contains_key(object) => {}
-                Some((_, object)) if state.lost_bytes < MAX_LOST_BYTES => {
-                    state.lost_bytes += sample.len();
-                    state.lost.insert(object.to_owned(), sample);
-                }
-                Some(_) => *findings.wrong.entry(UNLISTED.into()).or_default() += 1,
-                None if findings.samples.len() < SAMPLES => findings.samples.push(sample),
-                None => {}
+            if [LOST_BLOCK, NEEDS_ABSENT].contains(&kind) {
+                state.lost.add(kind, &text);
+            } else if findings.samples.len() < SAMPLES {
+                findings.samples.push(format!("{kind}: {text}"));
             }
+        }
+        if state.lost.unlisted > 0 {
+            findings.wrong.insert(UNLISTED.into(), state.lost.unlisted);
+        }
+        for text in found.acknowledged {
+            state.acknowledged.add(ACKNOWLEDGED, &text);
         }
         for (kind, count) in found.pending {
             *findings.pending.entry(kind.into()).or_default() += count;
@@ -127,6 +158,8 @@ pub(super) struct StepFindings {
     pub(super) blocks: u64,
     pub(super) block_bytes: u64,
     pub(super) wrong: Vec<(&'static str, String)>,
+    /// Lost blocks that count as no problem, because an operator has acknowledged them.
+    pub(super) acknowledged: Vec<String>,
     pub(super) pending: BTreeMap<&'static str, u64>,
     /// [`Cursor::silent`], and the peers that this step adds.
     pub(super) silent: BTreeSet<NodeId>,
@@ -159,6 +192,7 @@ mod tests {
             for kind in ["missing block", LOST_BLOCK] {
                 (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
             }
+            found.acknowledged = (0..2 * objects).map(|n| format!("{n}, of object {n}")).collect();
             found.unreachable(NodeId([1; 32]), Partition(0), "down");
             verification.add(1, found, None);
             let findings = verification.findings();
@@ -166,6 +200,7 @@ mod tests {
                 findings.samples.iter().filter(|sample| sample.starts_with(LOST_BLOCK)).count() as u64;
             let unlisted = findings.wrong.get(UNLISTED).copied().unwrap_or(0);
             assert_eq!((named + unlisted / 2, unlisted > 0), (objects, is_cut));
+            assert_eq!(findings.samples.last().unwrap() == ACKNOWLEDGED_UNLISTED, is_cut);
             assert_eq!(verification.problems(), 4 * objects);
         }
     }

@@ -55,8 +55,7 @@ impl Worker for Verify {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
-            let checks_shares = ask::is_first_connected(node, partition)
-                && node.control.cluster.layout().has_shares(partition);
+            let checks_shares = ask::is_first_connected(node, partition);
             if checks_shares {
                 shares::check(node, &page, &mut found).await?;
             }

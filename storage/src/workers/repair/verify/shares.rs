@@ -1,12 +1,14 @@
-//! The check of blocks in partitions with shares: whether the members together can rebuild each one, and still could after a loss.
+//! The check of blocks across their replicas: whether the members together can rebuild each one, and still could after a loss.
 //!
-//! With whole copies, each node's check of its own copy says the same. With shares, what one node lacks says little by itself.
+//! With whole copies, only the blocks that this node lacks are checked, and each node reports its own missing copies. With shares,
+//! what one node lacks says little by itself.
 
 use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
 use super::findings::{LOST_BLOCK, NEEDS_ABSENT, StepFindings};
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
+use futures::future::try_join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, Share};
@@ -53,20 +55,33 @@ pub(super) async fn check(
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     let partition = page.partition;
-    let references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
+    let has_shares = node.control.cluster.layout().has_shares(partition);
+    let counts = |kind: &str| has_shares || kind != NO_SPARE;
+    let mut references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
+    if !has_shares {
+        let located =
+            try_join_all(references.iter().map(|reference| node.blocks.locate(reference.block))).await?;
+        let lacking =
+            references.into_iter().zip(located).filter(|(_, at)| node.blocks.held(*at) != Share::Whole);
+        references = lacking.map(|(reference, _)| reference).collect();
+    }
     let first_look: Vec<_> = survey(node, partition, &references, found).await?.findings().collect();
     // An upload in progress has a reference before it has its copies. A version that is committed has both, so a second look after
     // that check is conclusive.
     let mut suspects = Vec::new();
     for (reference, finding) in references.iter().zip(first_look) {
-        if finding.is_some() && is_wanted(node, &reference.owner, reference.version).await? {
+        if finding.is_some_and(counts) && is_wanted(node, &reference.owner, reference.version).await? {
             suspects.push(*reference);
         }
     }
     let second_look = survey(node, partition, &suspects, found).await?;
     for (reference, finding) in suspects.into_iter().zip(second_look.findings()) {
-        if let Some(kind) = finding {
-            found.wrong(kind, describe(reference));
+        match finding {
+            Some(LOST_BLOCK | NEEDS_ABSENT) if reference.is_loss_acknowledged() => {
+                found.acknowledged.push(describe(reference))
+            }
+            Some(kind) if counts(kind) => found.wrong(kind, describe(reference)),
+            _ => {}
         }
     }
     Ok(())
