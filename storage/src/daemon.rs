@@ -11,7 +11,7 @@ use crate::layout_store::{ForcedLoss, LayoutStore, next_incarnation};
 use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
-use crate::node::{Blocks, Control, LastUse, Node, Rows};
+use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
 use crate::observe::{self, Observer};
 use crate::preflight;
 use crate::serve::Service;
@@ -22,7 +22,7 @@ use crate::workers::disks::compaction::Compaction;
 use crate::workers::disks::metadata_compaction::MetadataCompaction;
 use crate::workers::disks::rebalance::Rebalance;
 use crate::workers::disks::trim::Trim;
-use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot};
+use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot, staged_rows};
 use crate::workers::gc::check_references::CheckRefs;
 use crate::workers::gc::drop_events::DropEvents;
 use crate::workers::gc::drop_versions::DropVersions;
@@ -209,7 +209,7 @@ pub async fn start_wrapped(
         membership: membership.clone(),
         layout_store,
         pending_replay,
-        recoveries: 0.into(),
+        staged: StagedRows::default(),
         planted: parts.planted,
     });
     let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
@@ -289,6 +289,7 @@ fn start_workers(background: &Arc<Background>) {
     workers::start(background, Recount::default());
     layout_driver::start(background);
     wake_with_layout(background);
+    staged_rows::compare_when_decided(background);
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
     {
@@ -452,14 +453,12 @@ pub async fn force_new_cluster(
     let parameters =
         Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
     let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let store = LayoutStore::open(env.clone(), engine.clone(), claim.node, empty)?;
+    let store = LayoutStore::open(env.clone(), engine, claim.node, empty)?;
     let loss = store.forced_loss().await;
     if !is_confirmed {
         return Ok((loss, None));
     }
-    // The scan finds the blocks that only the others had, so that health reports them.
-    crate::rounds::ask_at_start(&*engine, crate::rounds::BLOCK_SCAN, 0)?;
-    Ok((loss, Some(store.go_on_alone().await?)))
+    Ok((loss, Some(store.go_on_alone(PlantedBugs::default()).await?)))
 }
 
 /// Opens the metadata of a node that must not run meanwhile.

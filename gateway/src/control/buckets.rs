@@ -13,9 +13,13 @@ use super::usage::count_objects;
 use super::{Control, Source};
 use crate::error::DomainError;
 use crate::rows::all;
+use crate::store::row_bytes;
 use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::{BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key};
+use hayloft_common::schema::{
+    BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, place_of,
+};
+use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -271,7 +275,10 @@ impl Control {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
-        self.rows.write_merge(&BucketRow { deleted: true, ..row.clone() }).await?;
+        // The only plain write of a bucket's row. Nodes tell it from a copy, and need it as evidence before they delete late objects.
+        let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
+        let place = place_of(&control_partition_key(TableId::Bucket));
+        self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
         self.buckets.remove(&row.id);
         self.discard_settings(row.id).await;
         Ok(())

@@ -1,26 +1,40 @@
 //! Objects of one block (`common/docs/single-block.md`): what their upload costs, and crashes in the middle of it.
 
 use super::clients::{BUCKET, Site};
+use super::inspect::rows_of;
 use super::net::HostId;
 use super::options::Bug;
 use super::quiet::{ONE_WAY, on_a_cluster, put};
 use futures::TryStreamExt as _;
+use hayloft_common::codec;
+use hayloft_common::schema::setting::{Setting as _, Versioning};
+use hayloft_common::schema::{BucketRow, TableId};
+use hayloft_gateway::domain::{ListRequest, Precondition, Shard};
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
+use hayloft_storage::commit::Job;
+use hayloft_storage::tables::stored::Stored;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const KEY: &str = "photo";
+const KEY: &str = "album/photo";
 const LEN: usize = 10_000;
 const NOW: Duration = Duration::ZERO;
 const SECOND: Duration = Duration::from_secs(1);
+/// Long enough for every stage of garbage collection, on any replica.
+const COLLECTION: Duration = Duration::from_mins(20);
 /// Gateways come after the three storage nodes.
 const GATEWAY: HostId = 3;
 
 /// The length of the object, if all of it can be read.
 async fn read(site: &Site, gateway: usize) -> Option<usize> {
+    read_key(site, gateway, KEY).await
+}
+
+async fn read_key(site: &Site, gateway: usize, key: &'static str) -> Option<usize> {
     let read = site.call(gateway, |front| {
         Box::pin(async move {
             let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let object = front.gateway.objects.open(&bucket, KEY, None).await?;
+            let object = front.gateway.objects.open(&bucket, key, None).await?;
             let size = object.head.version.size;
             object.read(0..size).try_fold(0, async |len, bytes| Ok(len + bytes.len())).await
         })
@@ -122,5 +136,228 @@ fn a_row_that_only_one_node_has_staged_does_not_take_effect_when_that_node_retur
         }
         world.crash(2, true, 0);
         assert_eq!(read(&site, 0).await, Some(LEN + 1));
+    });
+}
+
+/// The number of entries in a listing, if it succeeds.
+async fn list(site: &Site, prefix: &str, delimiter: &str) -> Option<usize> {
+    let (prefix, delimiter) = (prefix.to_owned(), Some(delimiter.to_owned()));
+    let request = ListRequest { prefix, delimiter, max: 100, ..ListRequest::default() };
+    let listed = site.call(0, |front| {
+        Box::pin(async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            front.gateway.objects.list(&bucket, request).await
+        })
+    });
+    listed.await.ok().map(|page| page.entries.len())
+}
+
+async fn delete(site: &Site, key: &'static str) {
+    let deleted = site.call(0, |front| {
+        Box::pin(async move {
+            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            front.gateway.objects.delete(&bucket, key).await
+        })
+    });
+    deleted.await.unwrap();
+}
+
+async fn start(site: &Site, hosts: &[HostId]) {
+    for host in hosts {
+        site.world.start(*host);
+    }
+    sleep(30 * SECOND).await;
+}
+
+fn is_undecided(site: &Site) -> bool {
+    !site.world.node(0).unwrap().control.staged.is_empty()
+}
+
+fn live_rows(site: &Site, table: TableId) -> usize {
+    let rows = |host| rows_of(&*site.world.node(host).unwrap().rows.engine.snapshot(), table).unwrap();
+    let all = site.world.storage_hosts().flat_map(rows);
+    all.filter(|(key, value)| Stored::parse(table, key, value).unwrap().live).count()
+}
+
+/// Cuts the power during an upload that does not reach the nodes in `missed`, or right after it if it can succeed. Node 1 is full from
+/// that upload on. Returns the upload's length if node 0 is left with an undecided row, and all hosts are then down.
+async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
+    let world = &site.world;
+    // A checkpoint or a sync just before the crash leaves nothing to recover.
+    for attempt in 0..8 {
+        put(site, 0, "warm", LEN / 2 + attempt, None, NOW).await.unwrap();
+        sleep(ONE_WAY).await;
+        world.disk(1, 0).set_capacity(world.disk(1, 0).used());
+        for node in missed {
+            world.network.cut(&[(GATEWAY, *node), (0, *node)]);
+        }
+        let (len, has_quorum) = (2 * LEN + attempt, missed.len() < 2);
+        let wait = if has_quorum { 10 * SECOND } else { ONE_WAY };
+        let done = tokio::time::timeout(wait, put(site, 0, KEY, len, None, NOW)).await;
+        assert_eq!(matches!(done, Ok(Ok(_))), has_quorum);
+        if missed.is_empty() {
+            sleep(2 * ONE_WAY).await;
+        }
+        world.hosts().for_each(|host| world.crash(host, true, attempt as u64));
+        world.network.heal_all();
+        start(site, &[0]).await;
+        if is_undecided(site) {
+            world.crash(0, true, 0);
+            return Some(len);
+        }
+        world.make_room(1);
+        start(site, &world.hosts().skip(1).collect::<Vec<_>>()).await;
+    }
+    None
+}
+
+#[test]
+fn an_undecided_row_withholds_only_what_depends_on_its_key() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        for key in ["album/cover", "notes/a", "notes/b", KEY] {
+            put(&site, 0, key, LEN, None, NOW).await.unwrap();
+        }
+        let acknowledged = interrupt_upload(&site, &[1]).await.unwrap();
+        start(&site, &[0, 1, GATEWAY]).await;
+
+        assert_eq!(read_key(&site, 0, "notes/a").await, Some(LEN));
+        put(&site, 0, "notes/c", 1, None, NOW).await.unwrap();
+        put(&site, 0, "notes/d", 1, Some(Precondition::Absent), NOW).await.unwrap();
+        delete(&site, "notes/b").await;
+        assert_eq!((list(&site, "notes/", "").await, list(&site, "", "/").await), (Some(3), Some(3)));
+        assert_eq!((read(&site, 0).await, list(&site, "album/", "").await), (None, None));
+
+        // Garbage collection must not cost the row, however long it waits.
+        sleep(COLLECTION).await;
+        assert!(is_undecided(&site));
+        site.world.make_room(1);
+        sleep(120 * SECOND).await;
+        assert_eq!(read(&site, 0).await, Some(acknowledged));
+    });
+}
+
+#[test]
+fn a_write_that_depends_on_an_undecided_row_is_refused() {
+    on_a_cluster(None, &[Duration::from_hours(1), NOW], true, |site| async move {
+        let acknowledged = interrupt_upload(&site, &[1]).await.unwrap();
+        start(&site, &[0, 1, GATEWAY, GATEWAY + 1]).await;
+        assert!(put(&site, 0, KEY, 1, Some(Precondition::Absent), NOW).await.is_err());
+        assert!(put(&site, 1, KEY, 2, None, NOW).await.is_err(), "its stamp is below the staged one");
+        start(&site, &[2]).await;
+        assert_eq!(read(&site, 0).await, Some(acknowledged));
+    });
+}
+
+#[test]
+fn a_version_does_not_displace_an_undecided_row() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        interrupt_upload(&site, &[1]).await.unwrap();
+        start(&site, &[0, 1, GATEWAY]).await;
+        let enabled = site.call(0, |front| {
+            Box::pin(async move {
+                let (control, status) = (&front.gateway.control, br#"{"Status":"Enabled"}"#.to_vec());
+                control
+                    .set_setting(control.resolve(BUCKET).await?.id(), Versioning::NUMBER, Some(status))
+                    .await
+            })
+        });
+        enabled.await.unwrap();
+        assert!(put(&site, 0, KEY, 1, None, NOW).await.is_err(), "the `null` version must be kept first");
+    });
+}
+
+#[test]
+fn an_undecided_key_can_be_overwritten_or_deleted() {
+    for replacement in [Some(1), None] {
+        on_a_cluster(None, &[NOW], true, |site| async move {
+            interrupt_upload(&site, &[1, 2]).await.unwrap();
+            start(&site, &[0, 1, GATEWAY]).await;
+            assert!(is_undecided(&site));
+            match replacement {
+                Some(len) => drop(put(&site, 0, KEY, len, None, NOW).await.unwrap()),
+                None => delete(&site, KEY).await,
+            }
+            let expected = (replacement, Some(usize::from(replacement.is_some())));
+            assert_eq!((read(&site, 0).await, list(&site, KEY, "").await), expected);
+            sleep(30 * SECOND).await;
+            assert!(!is_undecided(&site));
+            start(&site, &[2]).await;
+            assert_eq!((read(&site, 0).await, list(&site, KEY, "").await), expected);
+        });
+    }
+}
+
+#[test]
+fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        let acknowledged = interrupt_upload(&site, &[]).await.unwrap();
+        start(&site, &[0, 1, GATEWAY]).await;
+        assert_eq!(read(&site, 0).await, Some(acknowledged));
+    });
+}
+
+#[test]
+fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
+    // A gateway sends no event with its first write to a feed.
+    for knows_feed in [false, true] {
+        on_a_cluster(None, &[NOW, NOW], true, |site| async move {
+            let world = &site.world;
+            upload(&site, LEN..LEN + 1).await;
+            let opened = site.call(1, |front| {
+                Box::pin(async move {
+                    for shard in Shard::all(&front.gateway.control.resolve(BUCKET).await?.row) {
+                        front.gateway.feed.open(shard).await?;
+                    }
+                    Ok(())
+                })
+            });
+            opened.await.unwrap();
+            put(&site, usize::from(!knows_feed), KEY, LEN + 1, None, NOW).await.unwrap();
+            sleep(ONE_WAY).await;
+            world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
+            tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
+            world.hosts().for_each(|host| world.crash(host, true, 0));
+            world.network.heal_all();
+            // Without node 2, a staged row could not be ruled out.
+            start(&site, &[0, 1, GATEWAY]).await;
+            assert_eq!(read(&site, 0).await, Some(LEN + 1));
+        });
+    }
+}
+
+#[test]
+fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        interrupt_upload(&site, &[1, 2]).await.unwrap();
+        site.world.make_room(1);
+        start(&site, &[1, 2, GATEWAY]).await;
+        delete(&site, "warm").await;
+        let deleted = site.call(0, |front| {
+            Box::pin(async move {
+                let bucket = front.gateway.control.resolve(BUCKET).await?;
+                front.gateway.objects.delete_bucket(&bucket).await
+            })
+        });
+        deleted.await.unwrap();
+        site.world.crash(2, true, 0);
+        start(&site, &[0]).await;
+        start(&site, &[2]).await;
+        assert_ne!(live_rows(&site, TableId::Object), 0, "the row was not applied");
+        sleep(COLLECTION).await;
+        assert_eq!([TableId::Object, TableId::BlockRef].map(|table| live_rows(&site, table)), [0, 0]);
+    });
+}
+
+#[test]
+fn a_bucket_tombstone_that_one_node_made_up_deletes_no_object() {
+    on_a_cluster(None, &[NOW], true, |site| async move {
+        upload(&site, LEN..LEN + 1).await;
+        let bucket =
+            site.call(0, |front| Box::pin(async move { front.gateway.control.resolve(BUCKET).await }));
+        let bytes = codec::encode(&BucketRow { deleted: true, ..bucket.await.unwrap().row.clone() });
+        let write = WriteRows::new(WriteMode::Merge, vec![RowBytes { table: TableId::Bucket, bytes }]);
+        site.world.node(0).unwrap().rows.plane().unwrap().commit.submit(Job::rows(write)).await.unwrap();
+        sleep(COLLECTION).await;
+        assert_eq!([TableId::Bucket, TableId::Object].map(|table| live_rows(&site, table)), [0, 3]);
     });
 }

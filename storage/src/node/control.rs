@@ -4,6 +4,7 @@
 //! than this node's is refused with the layout attached, so that a stale gateway corrects itself; a newer one is refused as
 //! not ready, and the newer layout is fetched; a partition that is not ours is refused.
 
+use super::StagedRows;
 use crate::blocks::Location;
 use crate::layout_store::LayoutStore;
 use arc_swap::ArcSwapOption;
@@ -16,7 +17,6 @@ use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::Membership;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// See the module's head.
 pub struct Control {
@@ -27,8 +27,8 @@ pub struct Control {
     /// The checkpoints of disks that were missing at startup. Until their redo records are replayed, this node may lack its latest
     /// acknowledged writes and serves no partition: `workers/disks/missing_disk.rs`.
     pub pending_replay: ArcSwapOption<Vec<Location>>,
-    /// Tasks that are applying staged rows after a crash. While there is one, this node serves only blocks: `workers/disks/staged_rows.rs`.
-    pub recoveries: AtomicUsize,
+    /// The rows that a crash has left undecided: `workers/disks/staged_rows.rs`.
+    pub staged: StagedRows,
     pub planted: PlantedBugs,
 }
 
@@ -69,24 +69,24 @@ impl Control {
         Err(RpcError::remote(RemoteCode::NotReady, text))
     }
 
-    /// Whether this node has a complete copy of the partition, as far as its own writes go: what `check_place`
-    /// serves.
+    /// Whether this node's tables have every write of the partition that it has acknowledged. Copying and garbage collection need that.
     pub fn is_member(&self, partition: Partition) -> bool {
+        self.serves(partition) && !self.staged.has_partition(partition)
+    }
+
+    /// Whether `check_place` admits requests for the partition.
+    pub(crate) fn serves(&self, partition: Partition) -> bool {
         self.cluster.layout().holds(self.id, partition)
             && self.layout_store.state(partition) == PartitionState::Member
             && self.pending_replay.load().is_none()
             && self.membership.newer_incarnation().is_none()
     }
 
-    pub(crate) fn is_recovering(&self) -> bool {
-        self.recoveries.load(Ordering::SeqCst) > 0
-    }
-
-    /// The partitions that the layout assigns to this node, but for which it refuses requests.
+    /// The partitions that the layout assigns to this node, but for which it refuses some or all requests.
     pub fn not_serving(&self) -> Vec<Partition> {
         let layout = self.cluster.layout();
         let all = (0..layout.current.partitions()).map(|p| Partition(p as u16));
-        all.filter(|p| layout.holds(self.id, *p) && (self.is_recovering() || !self.is_member(*p))).collect()
+        all.filter(|p| layout.holds(self.id, *p) && !self.is_member(*p)).collect()
     }
 
     /// The newest version of the layout of which this node has everything; 0 if of none, or if it can't tell now.

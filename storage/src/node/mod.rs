@@ -8,11 +8,14 @@ mod errors;
 mod inline_reads;
 mod rows;
 mod shares;
+mod staged;
 
 pub use blocks::{Blocks, index_entry};
 pub use control::Control;
 pub use rows::{DataPlane, Rows};
 pub use shares::Holding;
+pub(crate) use staged::StagedRow;
+pub use staged::StagedRows;
 
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
@@ -40,6 +43,9 @@ pub struct Node {
 /// How long after a request the next one is expected: who works in the background makes room meanwhile.
 const IN_USE: Duration = Duration::from_secs(2);
 
+/// How long after the start background work waits for staged rows to be decided.
+const RECOVERY_GRACE: Duration = Duration::from_secs(10);
+
 /// A moment, in milliseconds by the node's monotonic clock.
 #[derive(Default)]
 pub struct LastUse(AtomicU64);
@@ -59,6 +65,12 @@ impl Node {
     /// Whether somebody may be waiting for this node: a client, or a node that lacks blocks.
     pub fn is_in_use(&self) -> bool {
         self.asked.is_recent(self.env.now())
+    }
+
+    /// Whether background work should wait for staged rows. They are usually decided within seconds, and a comparison of tables that
+    /// began earlier would skip their partitions until its next round. Safety does not depend on this wait.
+    pub(crate) fn is_in_recovery_grace(&self) -> bool {
+        !self.control.staged.is_empty() && self.env.now().saturating_sub(self.started) < RECOVERY_GRACE
     }
 
     /// Does what may block, for work that needs more than rows: else [`Rows::blocking`].

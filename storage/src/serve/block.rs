@@ -73,6 +73,7 @@ impl Service {
         }
         // After the body, because key rotation relies on a commit within one deadline of this check.
         let feed = self.check_write(peer, &write.rows, &write.events)?;
+        self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
         reply(&self.keep_block(epoch, put, Some((write, feed)), envelope, None).await?)
     }
@@ -112,6 +113,11 @@ impl Service {
         self.check_put(put)?;
         let (arrival, began) = (self.begin_arrival(peer, put)?, self.node.env.now());
         let envelope = body.collect(crate::limits::MAX_STORED_BLOCK).await?;
+        if let Some(write) = &put.write
+            && self.is_feed_open(write).await.unwrap_or(true)
+        {
+            put.write = None;
+        }
         // Only a block may be slow. Rows keep their deadline, which key rotation counts from their last check.
         let is_prompt = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
         put.write.take_if(|write| !is_prompt || self.check_write(peer, &write.rows, &write.events).is_err());

@@ -5,7 +5,6 @@ use super::{Answer, Request, Service, reply};
 use crate::commit::Job;
 use crate::node::Rows;
 use crate::tables::promise;
-use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::{AcceptRow, AcceptRowReply, PrepareRow, ReadPromises, ReleasePromises};
@@ -17,7 +16,7 @@ const MAX_BALLOTS: usize = 1000;
 impl Service {
     pub(super) async fn prepare_row(&self, request: Request<PrepareRow>) -> Answer {
         let Request { epoch, message, .. } = request;
-        self.node.control.check_place(&Hash::of(&message.row.partition_key))?;
+        self.check_decided(&message.row).await?;
         if !message.ballot.is_valid() {
             return Err(RpcError::bad_request("the ballot is too far in the future"));
         }
@@ -34,6 +33,7 @@ impl Service {
     pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> Answer {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
+        self.check_keys(&message.rows, |_, _| true).await?;
         self.node.rows.metadata_space.check()?;
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows::new(WriteMode::Merge, message.rows);

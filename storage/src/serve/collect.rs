@@ -1,7 +1,7 @@
 //! Handlers for the garbage collection workers of other nodes: reading which versions rows hold and when references were renewed,
 //! confirming tombstones, and removing those that all replicas hold.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::Space;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -11,7 +11,7 @@ use crate::workers::gc::tombstones::is_permanent;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{Row, RowError, TableId, place_of_block};
+use hayloft_common::schema::{ObjectRow, Row, RowError, TableId, place_of_block};
 use hayloft_common::times::MESSAGE_LIFETIME;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{
@@ -54,6 +54,9 @@ impl Service {
                 return Err(RpcError::bad_request("a tombstone belongs to another partition"));
             }
             self.node.control.check_place(&place)?;
+        }
+        if self.node.control.staged.has_partition(partition) {
+            return Err(undecided::refusal());
         }
         let rows: Vec<RowBytes> =
             rows.into_iter().map(|bytes| RowBytes { table, bytes: bytes.into_vec() }).collect();
@@ -135,7 +138,8 @@ impl Service {
 
     pub(super) async fn read_heads(&self, Request { message: request, .. }: Request<ReadHeads>) -> Answer {
         at_most(request.sort_keys.len(), MAX_READ_HEADS, "rows")?;
-        self.node.control.check_place(&Hash::of(&request.partition_key))?;
+        let wanted = |row: &ObjectRow| request.sort_keys.contains(&ByteBuf::from(row.sort_key()));
+        self.undecided(request.table, &request.partition_key, wanted).await?.check()?;
         let tables = self.node.rows.plane()?.tables;
         let rows = self.node.rows.blocking(move |rows| {
             let view = rows.engine.snapshot();

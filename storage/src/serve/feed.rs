@@ -23,6 +23,7 @@ impl Service {
     pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> Answer {
         let Request { epoch, message: read, .. } = request;
         self.check_shard(read.shard)?;
+        self.check_events_decided(read.shard)?;
         let marks = FeedRow {
             bucket: read.shard.bucket,
             shard: read.shard.index,
@@ -41,6 +42,7 @@ impl Service {
 
     pub(super) async fn count_events(&self, Request { message: ask, .. }: Request<CountEvents>) -> Answer {
         self.check_shard(ask.shard)?;
+        self.check_events_decided(ask.shard)?;
         let tables = self.node.rows.plane()?.tables;
         let count = move |rows: &Rows| Ok(tables.count_events(&*rows.engine.snapshot(), &ask)?);
         reply(&self.node.rows.blocking(count).await?)

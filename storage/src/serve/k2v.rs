@@ -169,7 +169,7 @@ impl Service {
         let layout = self.node.control.cluster.layout();
         let all = (0..1u32 << layout.current.bits).map(|n| Partition(n as u16));
         let (held, refused): (Vec<_>, Vec<_>) =
-            all.filter(|p| layout.holds(self.node.id, *p)).partition(|p| self.node.control.is_member(*p));
+            all.filter(|p| layout.holds(self.node.id, *p)).partition(|p| self.node.control.serves(*p));
         (held.into_iter().collect(), refused)
     }
 

@@ -115,7 +115,7 @@ impl Service {
             shares: Some(self.background.share_stats()).filter(|stats| *stats != ShareStats::default()),
             is_catching_up: self.background.sync.is_catching_up(),
             verify_problems: self.background.verification.problems(),
-            has_staged_rows: control.is_recovering(),
+            has_staged_rows: !control.staged.is_empty(),
             cloned_peers: control.membership.cloned_peers(),
         })
     }

@@ -20,6 +20,7 @@ mod single_block;
 mod stale;
 mod sync;
 mod table;
+mod undecided;
 
 use crate::leases::Leases;
 use crate::limits::{K2V_LATE_BYTES, MAX_WATCHERS, PASSED_ON};
@@ -35,11 +36,7 @@ use hayloft_proto::gateways::Directory;
 use hayloft_proto::hello::Role;
 use hayloft_proto::join::Registrar;
 use hayloft_proto::late::LateCalls;
-use hayloft_proto::message::block::{
-    AwaitBlock, FindBlock, GetBlock, GetSlice, PassBlock, PutBlock, ReferBlocks,
-};
-use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
-use hayloft_proto::message::sync::HaveBlocks;
+use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Connection, Handler, Incoming};
 use hayloft_proto::trace;
@@ -47,22 +44,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tracing::Instrument as _;
-
-/// The data requests that a node answers while it applies staged rows after a crash. None of them writes an object's row, and those
-/// that read one accept that it is stale.
-const WHILE_RECOVERING: [u16; 11] = [
-    ReadStaleRow::METHOD,
-    ReadStaleRange::METHOD,
-    ListStaleKeys::METHOD,
-    HaveBlocks::METHOD,
-    PutBlock::METHOD,
-    PassBlock::METHOD,
-    AwaitBlock::METHOD,
-    ReferBlocks::METHOD,
-    GetBlock::METHOD,
-    GetSlice::METHOD,
-    FindBlock::METHOD,
-];
 
 /// Handles all RPCs to a storage node.
 pub struct Service {
@@ -240,10 +221,6 @@ impl Service {
         // After the epoch check, so that both sides judge the sender by the same layout.
         self.authorize(call.peer, M::SENDERS, M::NAME)?;
         if M::CHECKS_EPOCH {
-            if self.node.control.is_recovering() && !WHILE_RECOVERING.contains(&M::METHOD) {
-                let text = "this node is completing the uploads that were in progress when it stopped";
-                return Err(RpcError::remote(RemoteCode::NotReady, text));
-            }
             // Anti-entropy between nodes runs continuously and no client waits for it, so it does not count as client activity.
             let is_for_client = call.peer_role == Role::Gateway || M::METHOD == PutBlock::METHOD;
             let now = self.node.env.now();

@@ -3,7 +3,7 @@
 //! A gateway retires keys when no node reports a row, so a reply must cover every write that this node has admitted, and must say which
 //! partitions it leaves out.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::node::Rows;
@@ -17,6 +17,10 @@ impl Service {
     pub(super) async fn scan_rows(&self, Request { message: request, .. }: Request<ScanRows>) -> Answer {
         let control = &self.node.control;
         self.check_generation(request.generation)?;
+        // An undecided row may need the keys that the caller wants to retire.
+        if !control.staged.is_empty() {
+            return Err(undecided::refusal());
+        }
         // After this sync, a crash cannot bring back a staged row of an older generation that the reply leaves out.
         let mut scanned = Batch::new();
         scanned.put(Space::Node, staged::SCANNED_GENERATION, request.generation.to_be_bytes().to_vec());

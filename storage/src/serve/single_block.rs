@@ -2,6 +2,8 @@
 
 use super::{Answer, Request, Service, reply};
 use crate::arrivals::Arrival;
+use crate::node::Rows;
+use crate::tables::Overlay;
 use crate::write_ahead::RedoGuard;
 use hayloft_common::capability::Capability;
 use hayloft_common::codec;
@@ -20,6 +22,11 @@ fn is_put_of_object(write: &WriteRows) -> bool {
     write.mode == WriteMode::Put && write.rows.first().is_some_and(|row| row.table == TableId::Object)
 }
 
+/// The partition key of the object.
+fn shard_of(write: &WriteRows) -> Option<Vec<u8>> {
+    codec::decode::<ObjectRow>(&write.rows.first()?.bytes).ok().map(|row| row.partition_key())
+}
+
 impl Service {
     /// Registers a put that brings rows. Leaves them in `put` only if this node is to stage them.
     pub(super) fn begin_arrival(
@@ -35,7 +42,7 @@ impl Service {
         Ok(Some(arrival))
     }
 
-    /// Recovery serves no rows until it has reached a write quorum of the block's nodes. That costs no availability only if a read of the
+    /// Recovery withholds a row until it has reached a write quorum of the block's nodes. That costs no availability only if a read of the
     /// rows needs as many of the same nodes. While one of them is down, a full disk on another would block recovery.
     fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
@@ -46,14 +53,26 @@ impl Service {
             nodes.sort_unstable();
             Some(nodes)
         };
-        let row = write.rows.first().and_then(|row| codec::decode::<ObjectRow>(&row.bytes).ok());
-        let Some(nodes) = row.and_then(|row| nodes_of(place_of(&row.partition_key()))) else { return false };
+        let Some(nodes) = shard_of(write).and_then(|shard| nodes_of(place_of(&shard))) else { return false };
         is_put_of_object(write)
+            && write.events.is_empty()
             && cluster.read_quorum(nodes.len()) >= cluster.write_quorum(nodes.len())
             && nodes.iter().all(|node| *node == self.node.id || cluster.pool().peer_stats(*node).connected)
             && nodes_of(place_of_block(block)) == Some(nodes)
             && cluster.require(Capability::StagedRows).is_ok()
             && self.check_write(peer, &write.rows, &write.events).is_ok()
+    }
+
+    /// Whether the write's shard has an open change feed; a gateway's first write there carries no event. Such a write is not staged:
+    /// recovery could apply it after readers have passed its date, and a node has no keys with which to seal a new event.
+    pub(super) async fn is_feed_open(&self, write: &WriteRows) -> Result<bool, RpcError> {
+        let Some(shard) = shard_of(write) else { return Ok(false) };
+        let tables = self.node.rows.plane()?.tables;
+        let read = move |rows: &Rows| {
+            let view = rows.engine.snapshot();
+            Ok(tables.feed_marks(&Overlay::new(&*view), &shard)?.is_open())
+        };
+        self.node.rows.read_inline(read).await
     }
 
     /// If a redo record holds `write`, returns guards that keep both the checkpoint and the record's block in place. The write then needs

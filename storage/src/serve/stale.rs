@@ -1,22 +1,22 @@
-//! Reads that accept stale rows. They differ from ordinary reads only in being admitted while the node recovers staged rows.
+//! Reads that accept stale rows. They differ from ordinary reads only in ignoring undecided staged rows.
 
-use super::{Answer, Request, Service};
-use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow, Stale};
-
-fn ordinary<M>(Request { epoch, peer, message, body, left }: Request<Stale<M>>) -> Request<M> {
-    Request { epoch, peer, message: message.0, body, left }
-}
+use super::{Answer, Request, Service, reply};
+use hayloft_common::schema::place_of;
+use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
 
 impl Service {
-    pub(super) async fn read_stale_row(&self, request: Request<ReadStaleRow>) -> Answer {
-        self.read_row(ordinary(request)).await
+    pub(super) async fn read_stale_row(&self, Request { message, .. }: Request<ReadStaleRow>) -> Answer {
+        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        reply(&self.stored_row(message.0).await?)
     }
 
-    pub(super) async fn read_stale_range(&self, request: Request<ReadStaleRange>) -> Answer {
-        self.read_range(ordinary(request)).await
+    pub(super) async fn read_stale_range(&self, Request { message, .. }: Request<ReadStaleRange>) -> Answer {
+        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        reply(&self.stored_range(message.0).await?)
     }
 
-    pub(super) async fn list_stale_keys(&self, request: Request<ListStaleKeys>) -> Answer {
-        self.list_keys(ordinary(request)).await
+    pub(super) async fn list_stale_keys(&self, Request { message, .. }: Request<ListStaleKeys>) -> Answer {
+        self.node.control.check_place(&place_of(&message.0.partition_key))?;
+        reply(&self.stored_keys(message.0).await?)
     }
 }

@@ -7,7 +7,7 @@
 //! A node of an earlier release cannot decode a reply that names a table it does not know. Such a table is therefore not compared until all
 //! nodes know it.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, reply, undecided};
 use crate::node::Rows;
 use crate::tables::compare;
 use hayloft_common::layout::Partition;
@@ -20,6 +20,9 @@ impl Service {
     pub(super) async fn read_totals(&self, Request { message: request, .. }: Request<ReadTotals>) -> Answer {
         if request.partitions.len() > MAX_TOTALS {
             return Err(RpcError::bad_request(format!("more than {MAX_TOTALS} partitions")));
+        }
+        if self.node.is_in_recovery_grace() {
+            return Err(undecided::refusal());
         }
         self.barrier().await?;
         let (given, refused): (Vec<Partition>, _) =

@@ -10,12 +10,13 @@ use hayloft_common::crypt::Generation;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{Row as _, TableId};
+use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_common::sealing::Sealable as _;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::table::{
-    ListKeys, ReadCounters, ReadRange, ReadRow, ReadRowReply, RowBytes, WriteMode, WriteRows, WriteRowsReply,
+    ListKeys, ListKeysReply, ReadCounters, ReadRange, ReadRangeReply, ReadRow, ReadRowReply, RowBytes,
+    WriteMode, WriteRows, WriteRowsReply,
 };
 use serde_bytes::ByteBuf;
 
@@ -27,6 +28,7 @@ impl Service {
         }
         let staged = self.staged(epoch, &message).await;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
+        self.check_overwrite(message.mode, &message.rows).await?;
         // Merged rows are copies, whose writes have their events already.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.node.rows.metadata_space.check()?;
@@ -88,7 +90,11 @@ impl Service {
     }
 
     pub(super) async fn read_row(&self, Request { message: request, .. }: Request<ReadRow>) -> Answer {
-        self.node.control.check_place(&Hash::of(&request.partition_key))?;
+        self.check_decided(&request).await?;
+        reply(&self.stored_row(request).await?)
+    }
+
+    pub(super) async fn stored_row(&self, request: ReadRow) -> Result<ReadRowReply, RpcError> {
         let tables = self.node.rows.plane()?.tables;
         let asked = request.clone();
         let read = if self.node.control.planted.has(PlantedBug::TrustDetails) {
@@ -104,21 +110,36 @@ impl Service {
         if is_damaged(&row) {
             self.repair_row(request);
         }
-        reply(&ReadRowReply { row: row?.map(ByteBuf::from) })
+        Ok(ReadRowReply { row: row?.map(ByteBuf::from) })
     }
 
     pub(super) async fn read_range(&self, Request { message: request, .. }: Request<ReadRange>) -> Answer {
-        self.node.control.check_place(&Hash::of(&request.partition_key))?;
+        let wanted = |row: &ObjectRow| row.sort_key() >= request.from;
+        let undecided = self.undecided(request.table, &request.partition_key, wanted).await?;
+        let to = request.to.clone();
+        let page = self.stored_range(request).await?;
+        undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
+        reply(&page)
+    }
+
+    pub(super) async fn stored_range(&self, request: ReadRange) -> Result<ReadRangeReply, RpcError> {
         let tables = self.node.rows.plane()?.tables;
         let read = move |rows: &Rows| Ok(tables.read_range(&*rows.engine.snapshot(), &request)?);
-        reply(&self.node.rows.blocking(read).await?)
+        self.node.rows.blocking(read).await
     }
 
     pub(super) async fn list_keys(&self, Request { message: request, .. }: Request<ListKeys>) -> Answer {
-        self.node.control.check_place(&Hash::of(&request.partition_key))?;
+        let wanted = |row: &ObjectRow| row.key.starts_with(&request.prefix) && row.sort_key() >= request.from;
+        let undecided = self.undecided(request.table, &request.partition_key, wanted).await?;
+        let page = self.stored_keys(request).await?;
+        undecided.check_list(&page)?;
+        reply(&page)
+    }
+
+    pub(super) async fn stored_keys(&self, request: ListKeys) -> Result<ListKeysReply, RpcError> {
         let tables = self.node.rows.plane()?.tables;
         let list = move |rows: &Rows| Ok(tables.list_keys(&*rows.engine.snapshot(), &request)?);
-        reply(&self.node.rows.blocking(list).await?)
+        self.node.rows.blocking(list).await
     }
 
     pub(super) async fn read_counters(

@@ -16,7 +16,7 @@ const HASH: usize = 16;
 const HEAD: usize = HASH + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
-/// The row was written here, not copied from another replica; only noted of events and of rows that are written conditionally.
+/// The row was written here, not copied from another replica; only noted of events, buckets, and rows that are written conditionally.
 /// Not set in what earlier releases stored, which costs a failing condition one more write.
 const DIRECT: u8 = 4;
 
@@ -60,8 +60,12 @@ pub(crate) fn take_apart<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Part
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
-    let flags =
-        flags | if direct && (supports_cas(R::TABLE) || R::TABLE == TableId::Feed) { DIRECT } else { 0 };
+    let flags = flags
+        | if direct && (supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket)) {
+            DIRECT
+        } else {
+            0
+        };
     let mut value = Vec::with_capacity(HEAD + bytes.len());
     value.extend_from_slice(&hash.to_le_bytes());
     value.push(flags);

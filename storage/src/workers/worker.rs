@@ -55,8 +55,7 @@ async fn run(background: Arc<Background>, worker: impl Worker, slot: Arc<Slot>) 
         while slot.is_paused() {
             slot.woken().await;
         }
-        // A promise or floor taken over from another node would refuse staged rows that this node has acknowledged.
-        while background.node.control.is_recovering() {
+        while background.node.is_in_recovery_grace() {
             tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
         }
         let began = env.now();

@@ -1,12 +1,13 @@
 //! Recovery of the rows that were staged in redo records before a crash (`common/docs/single-block.md`).
 //!
-//! Such rows may have been acknowledged, so the node serves no rows until it has applied them. Their block may also have reached no other
-//! node, so it is first put on a write quorum. Blocks are served meanwhile, which lets all nodes recover at once.
+//! Such a row may have been acknowledged, so the node withholds what depends on it until it is applied or dropped (`serve::undecided`). Its
+//! block may also have reached no other node, so that is first put on a write quorum. Each row is decided independently of the others.
 
 use crate::commit::Job;
 use crate::meta::{Batch, Direction, Space, Step};
-use crate::node::Node;
+use crate::node::{Node, StagedRow};
 use crate::tables::staged;
+use crate::workers::Background;
 use crate::write_ahead::RedoRecord;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
@@ -27,16 +28,19 @@ use hayloft_proto::fetch;
 use hayloft_proto::message::block::PutBlock;
 use hayloft_proto::message::cas::PrepareRow;
 use hayloft_proto::message::sync::HaveBlocks;
-use hayloft_proto::message::table::{ReadRow, RowBytes, WriteRows};
+use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Blocks that are put at once.
 const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
-/// Short, because the node serves no rows meanwhile, and a row that is not fenced is merely applied late.
-const FENCE_DEADLINE: Duration = Duration::from_secs(2);
+/// Added to the pause for each undecided row, because every attempt reads and sends its block.
+const RETRY_PER_ROW: Duration = Duration::from_millis(5);
+/// For questions to other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
+const PEER_DEADLINE: Duration = Duration::from_secs(2);
+/// Keys that one warning names.
+const WARN_KEYS: usize = 20;
 /// Failed attempts between two warnings.
 const WARN_EVERY: u32 = 30;
 /// Failed attempts after which a copy that this node cannot read counts as lost. Its disk may only be returning.
@@ -60,37 +64,61 @@ fn assumption(node: &Node, failures: u32) -> Assume {
     }
 }
 
-/// If there are staged rows, stops serving rows until a background task has applied them.
+/// Marks the staged rows as undecided, and starts a task that decides them. The node must not serve any partition yet.
 pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
-    let count = entries(node).await?.len();
-    if count == 0 {
+    let entries = entries(node).await?;
+    if entries.is_empty() {
         return Ok(());
     }
-    tracing::info!(count, "completing uploads that were in progress when this node stopped");
-    node.control.recoveries.fetch_add(1, Ordering::SeqCst);
+    tracing::info!(count = entries.len(), "completing uploads that were in progress when this node stopped");
+    for (key, value) in entries {
+        if let Some(row) = staged_row(key.clone(), &value) {
+            node.control.staged.insert(row);
+        } else {
+            tracing::error!("skipping staged rows that cannot be decoded");
+            delete_entries(node, vec![key]).await?;
+        }
+    }
     let node = node.clone();
     node.env.clone().spawn("staged rows", async move {
         let mut failures = 0;
-        while let Err(error) = apply_all(&node, assumption(&node, failures)).await {
+        while let Err(error) = decide_all(&node, assumption(&node, failures)).await {
             failures += 1;
+            let left = node.control.staged.matching(|_| true);
             if failures % WARN_EVERY == 3 {
-                tracing::warn!(
-                    %error,
-                    "this node serves no metadata until it has copied the blocks of its last uploads to a write quorum; start the \
-                     other nodes or free space on them, or end the wait with `hayloft meta trust`"
-                );
+                warn(&left, &error);
             }
-            tokio::time::sleep(RETRY.wait(failures)).await;
+            tokio::time::sleep(RETRY.wait(failures) + RETRY_PER_ROW * left.len() as u32).await;
         }
-        node.control.recoveries.fetch_sub(1, Ordering::SeqCst);
-        tracing::info!("the uploads are complete; this node serves metadata again");
+        tracing::info!("the uploads are complete; this node serves their keys again");
     });
     Ok(())
 }
 
+fn warn(left: &[Arc<StagedRow>], error: &RpcError) {
+    let name = |staged: &Arc<StagedRow>| format!("{}/{}", staged.row.bucket, staged.row.key);
+    let keys: Vec<String> = left.iter().take(WARN_KEYS).map(name).collect();
+    tracing::warn!(
+        count = left.len(), ?keys, %error,
+        "this node withholds the keys of interrupted uploads until it has copied their blocks to a write quorum; start the other nodes, \
+         free space on them, or overwrite or delete these keys. If the other nodes are lost, run `hayloft meta trust`"
+    );
+}
+
+/// Lets a partition catch up once its rows are decided, because table sync skips it until then.
+pub(crate) fn compare_when_decided(background: &Arc<Background>) {
+    let background = background.clone();
+    background.node.env.clone().spawn("staged rows watch", async move {
+        loop {
+            background.node.control.staged.partition_decided().await;
+            background.sync.ask_to_compare();
+        }
+    });
+}
+
 /// Applies the staged rows without copying their blocks, because an operator has said that the other nodes are lost.
 pub(crate) async fn trust(node: &Arc<Node>) -> Result<(), RpcError> {
-    apply_all(node, Assume::OtherNodesAreLost).await
+    decide_all(node, Assume::OtherNodesAreLost).await
 }
 
 async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
@@ -106,61 +134,83 @@ async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
         .await
 }
 
-/// Blocks are copied concurrently. Rows are applied in the order of their stamps, so that none loses its event to a later one.
-async fn apply_all(node: &Node, assume: Assume) -> Result<(), RpcError> {
-    let prepare = |(key, value): (Bytes, Bytes)| async move {
-        let rows = rows_to_apply(node, &key, &value, assume).await?;
-        Ok::<_, RpcError>((key, rows))
-    };
-    let mut prepared = stream::iter(entries(node).await?).map(prepare).buffered(PARALLEL);
-    let mut ready = Vec::new();
-    let mut result = Ok(());
-    while let Some(next) = prepared.next().await {
-        match next {
-            Ok(entry) => ready.push(entry),
-            Err(error) => {
-                result = Err(error);
-                break;
-            }
-        }
-    }
-    drop(prepared);
-    let mut done = Batch::new();
-    for (key, rows) in ready {
-        if let Some(rows) = rows {
-            apply(node, &key, rows).await?;
-        }
-        done.delete(Space::Node, key);
-    }
-    // This sync also makes the rows durable.
-    node.rows.plane()?.commit.submit(Job::entries(done)).await?;
-    result
+/// An entry's block reference and staged write.
+fn decode(value: &[u8]) -> Option<(RowBytes, WriteRows)> {
+    let RedoRecord { write, staged, .. } = codec::decode(value).ok()?;
+    write.rows.into_iter().next().zip(staged)
 }
 
-/// The rows of an entry, once their block is on a write quorum. `None` if they are not needed.
-async fn rows_to_apply(
-    node: &Node,
-    key: &Bytes,
-    value: &Bytes,
-    assume: Assume,
-) -> Result<Option<WriteRows>, RpcError> {
-    let Ok(RedoRecord { write, staged, .. }) = codec::decode(value) else {
-        tracing::error!("skipping staged rows that cannot be decoded");
-        return Ok(None);
+fn staged_row(entry: Bytes, value: &[u8]) -> Option<StagedRow> {
+    let (_, write) = decode(value)?;
+    let row = codec::decode(&write.rows.first()?.bytes).ok()?;
+    let partition = Partition(staged::partition_of(&entry)?);
+    Some(StagedRow { entry, partition, row, has_events: !write.events.is_empty() })
+}
+
+/// The sync also makes the applied rows durable.
+async fn delete_entries(node: &Node, keys: Vec<Bytes>) -> Result<(), RpcError> {
+    let mut batch = Batch::new();
+    for key in keys {
+        batch.delete(Space::Node, key);
+    }
+    node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
+    Ok(())
+}
+
+/// Makes one attempt for every row. Fails if any stays undecided.
+async fn decide_all(node: &Node, assume: Assume) -> Result<(), RpcError> {
+    let attempt = |row: Arc<StagedRow>| async move { decide(node, &row, assume).await.map(|()| row) };
+    let rows = node.control.staged.matching(|_| true);
+    let results: Vec<_> = stream::iter(rows).map(attempt).buffer_unordered(PARALLEL).collect().await;
+    let keys = results.iter().flatten().map(|row| row.entry.clone()).collect();
+    delete_entries(node, keys).await?;
+    for row in results.iter().flatten() {
+        node.control.staged.remove(row);
+    }
+    results.into_iter().try_for_each(|result| result.map(drop))
+}
+
+/// Applies a row, or finds that it is not needed.
+async fn decide(node: &Node, staged: &Arc<StagedRow>, assume: Assume) -> Result<(), RpcError> {
+    let entry = entry_if_needed(node, staged, assume).await?;
+    let Some((reference, write)) = entry.and_then(|(_, value)| decode(&value)) else { return Ok(()) };
+    let (tables, row) = (node.rows.plane()?.tables, staged.clone());
+    let events = WriteRows::new(WriteMode::Merge, write.events.clone());
+    if !node.rows.blocking(move |rows| Ok(tables.supersedes(&*rows.engine.snapshot(), &row.row))).await? {
+        let write = match replicate(node, reference, assume).await {
+            Ok(true) if assume == Assume::OtherNodesAreLost || !fence(node, &staged.row).await => write,
+            Ok(_) => return Ok(()),
+            Err(error) => copy_from_peers(node, &staged.row).await.ok_or(error)?,
+        };
+        apply(node, staged, write, assume).await?;
+    }
+    // A write that has been replaced since may still have been acknowledged.
+    if staged.has_events { apply(node, staged, events, assume).await } else { Ok(()) }
+}
+
+/// Another replica's row of the object, if it is at least as new. No node stores a row before its block is on a write quorum.
+async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
+    let (cluster, read) = (&node.control.cluster, staged::read_of(row));
+    let is_as_new = |copy: ObjectRow| {
+        copy.stamp >= row.stamp && staged::read_of(&copy) == read && copy.validate().is_ok()
     };
-    let Some(reference) = write.rows.into_iter().next() else { return Ok(None) };
-    let is_needed = epoch_if_needed(node, key).await?.is_some() && replicate(node, reference, assume).await?;
-    let Some(rows) = staged.filter(|_| is_needed) else { return Ok(None) };
-    let is_void = assume != Assume::OtherNodesAreLost && fence(node, &rows).await;
-    Ok((!is_void).then_some(rows))
+    for other in other_replicas(node, &place_of(&read.partition_key)) {
+        let epoch = cluster.layout().epoch;
+        if cluster.pool().peer_stats(other).connected
+            && let Ok((reply, _)) = cluster.call_at(epoch, other, &read, Body::empty(), PEER_DEADLINE).await
+            && let Some(bytes) = reply.row
+            && codec::decode(&bytes).is_ok_and(is_as_new)
+        {
+            let copy = RowBytes { table: TableId::Object, bytes: bytes.into_vec() };
+            return Some(WriteRows::new(WriteMode::Merge, vec![copy]));
+        }
+    }
+    None
 }
 
 /// Makes the other replicas refuse a write. True if all of them do, and none has stored it: it then was never acknowledged and never will
-/// be. Applying it would change an object behind the back of its change feed, or in a bucket that has been deleted.
-async fn fence(node: &Node, write: &WriteRows) -> bool {
-    let Some(row) = write.rows.first().and_then(|row| codec::decode::<ObjectRow>(&row.bytes).ok()) else {
-        return false;
-    };
+/// be. Applying it would change the object long after its upload failed.
+async fn fence(node: &Node, row: &ObjectRow) -> bool {
     let Some(ballot) = row.stamp.right_above().map(cas::ballot) else { return false };
     let (cluster, others) = (&node.control.cluster, other_replicas(node, &place_of(&row.partition_key())));
     let layout = cluster.layout();
@@ -170,10 +220,8 @@ async fn fence(node: &Node, write: &WriteRows) -> bool {
     {
         return false;
     }
-    let read =
-        ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() };
-    let request = PrepareRow { row: read, ballot, wanted: Wanted::Anything };
-    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), FENCE_DEADLINE);
+    let request = PrepareRow { row: staged::read_of(row), ballot, wanted: Wanted::Anything };
+    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
     let is_older =
         |stored: &[u8]| codec::decode::<ObjectRow>(stored).is_ok_and(|stored| stored.stamp < row.stamp);
     futures::future::try_join_all(others.iter().map(ask)).await.is_ok_and(|answers| {
@@ -191,8 +239,8 @@ fn other_replicas(node: &Node, place: &Hash) -> Vec<NodeId> {
     others
 }
 
-async fn apply(node: &Node, key: &Bytes, rows: WriteRows) -> Result<(), RpcError> {
-    let Some(epoch) = epoch_if_needed(node, key).await? else { return Ok(()) };
+async fn apply(node: &Node, staged: &StagedRow, rows: WriteRows, assume: Assume) -> Result<(), RpcError> {
+    let Some((epoch, _)) = entry_if_needed(node, staged, assume).await? else { return Ok(()) };
     match node.rows.submit_at(epoch, Job::rows(rows).without_sync()).await {
         // The write was refused before the crash too, or the stored row is corrupt and will be replaced by another node's.
         Ok(_) | Err(RpcError::Remote { code: RemoteCode::BadRequest | RemoteCode::Corrupt, .. }) => Ok(()),
@@ -200,15 +248,24 @@ async fn apply(node: &Node, key: &Bytes, rows: WriteRows) -> Result<(), RpcError
     }
 }
 
-/// The current epoch, unless the entry's partition has moved away. The entry is dropped with the partition's rows.
-async fn epoch_if_needed(node: &Node, key: &Bytes) -> Result<Option<u64>, RpcError> {
-    let (layout, key) = (node.control.cluster.layout(), key.clone());
-    let is_member = staged::partition_of(&key).map(Partition).is_some_and(|partition| {
-        layout.holds(node.id, partition)
-            && node.control.layout_store.state(partition) != PartitionState::Leftover
-    });
-    let exists = node.rows.blocking(move |rows| Ok(rows.engine.get(Space::Node, &key)?.is_some())).await?;
-    Ok((is_member && exists).then_some(layout.epoch))
+/// The current epoch and the row's entry, unless its partition has moved away or was dropped.
+async fn entry_if_needed(
+    node: &Node,
+    staged: &StagedRow,
+    assume: Assume,
+) -> Result<Option<(u64, Bytes)>, RpcError> {
+    let (layout, key) = (node.control.cluster.layout(), staged.entry.clone());
+    let state = node.control.layout_store.state(staged.partition);
+    if !layout.holds(node.id, staged.partition) || state == PartitionState::Leftover {
+        return Ok(None);
+    }
+    let entry = node.rows.blocking(move |rows| Ok(rows.engine.get(Space::Node, &key)?)).await?;
+    // A refill drops the entry with the partition's rows. A row that was applied meanwhile could outlive its collected tombstone.
+    let is_lost = [state, node.control.layout_store.state(staged.partition)] != [PartitionState::Member; 2];
+    if entry.is_some() && is_lost && assume != Assume::OtherNodesAreLost {
+        return Err(RpcError::remote(RemoteCode::NotReady, "the partition is waiting to be refilled"));
+    }
+    Ok(entry.map(|entry| (layout.epoch, entry)))
 }
 
 /// Puts a block and its reference on a write quorum. False if the upload was never acknowledged, or has been replaced and released.
@@ -258,6 +315,8 @@ async fn is_only_here(node: &Node, block: Hash) -> bool {
 }
 
 async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Bytes>, RpcError> {
+    // A copy that compaction moves meanwhile would seem lost.
+    let _lock = node.blocks.locks.of(&block).read().await;
     let Some(location) = node.blocks.locate(block).await? else { return Ok(None) };
     match node.blocks.store.get(&block, &location).await {
         Err(error)

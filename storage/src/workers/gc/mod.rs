@@ -4,6 +4,7 @@
 //! [`check_references`] those of uploads that never committed ([`reference_scan`] queues all references for that check on demand). The
 //! resync worker in [`super::repair`] then releases blocks without a live reference. Finally, [`tombstones`] removes the rows that
 //! record the deletions, and `rollback` finds nodes that went back to before that. [`promises`] cleans up after conditional writes, and [`drop_events`] trims change feeds.
+//! `deleted_buckets` deletes the objects that arrived in a bucket after its deletion.
 //!
 //! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `clock_monitor` guards its delays
 //! against clock jumps, `replicas` decides which node acts, `version_liveness` and `kept_versions` decide whether a version is garbage,
@@ -11,6 +12,7 @@
 
 pub mod check_references;
 pub(super) mod clock_monitor;
+mod deleted_buckets;
 pub mod drop_events;
 pub mod drop_versions;
 mod kept_versions;

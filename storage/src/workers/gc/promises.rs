@@ -168,7 +168,12 @@ impl Worker for Promises {
             promise::entries(&*node.rows.engine.snapshot(), &range, PAGE).map_err(RpcError::from)
         });
         let (entries, next) = page.await?;
-        let (old, is_over) = self.sort(entries, next);
+        let (mut old, is_over) = self.sort(entries, next);
+        // Forgetting can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
+        old.retain(|(key, _)| {
+            key.first_chunk()
+                .is_some_and(|bytes| node.control.is_member(Partition(u16::from_be_bytes(*bytes))))
+        });
         if !old.is_empty() {
             let done = node.rows.plane()?.commit.submit(Job::forget_promises(old.clone())).await?.done;
             report.count(done.iter().filter(|done| **done).count() as u64, 0);

@@ -9,7 +9,7 @@
 use super::drop_versions::note;
 use super::queue_reader::{Most, QueueReader, Turn};
 use super::replicas::{ask_all, members};
-use super::rollback;
+use super::{deleted_buckets, rollback};
 use crate::commit::Job;
 use crate::meta::Space;
 use crate::node::Node;
@@ -294,7 +294,13 @@ impl Tombstones {
     }
 
     /// Has all nodes remove a batch; this one last, so that it begins anew if one of them did not.
-    async fn remove(&self, node: &Arc<Node>, report: &Report, batch: Batch) -> u64 {
+    async fn remove(&self, node: &Arc<Node>, report: &Report, mut batch: Batch) -> u64 {
+        if batch.table == TableId::Bucket {
+            batch.tombstones = sweep_buckets(node, report, batch.epoch, batch.tombstones).await;
+            if batch.tombstones.is_empty() {
+                return 0;
+            }
+        }
         let nodes = members(&node.control.cluster.layout(), batch.partition);
         let row = |t: &Tombstone| (ByteBuf::from(t.key.clone()), RowHash(t.hash.to_le_bytes()));
         let rows: Vec<_> = batch.tombstones.iter().map(row).collect();
@@ -310,6 +316,30 @@ impl Tombstones {
         }
         count
     }
+}
+
+/// Empties deleted buckets. Returns the tombstones that may be removed; those of buckets that may still have objects stay queued.
+async fn sweep_buckets(
+    node: &Arc<Node>,
+    report: &Report,
+    epoch: u64,
+    buckets: Vec<Tombstone>,
+) -> Vec<Tombstone> {
+    let mut empty = Vec::new();
+    for bucket in buckets {
+        match deleted_buckets::sweep(node, epoch, bucket.key.clone()).await {
+            Ok(is_empty) => empty.extend(is_empty.then_some(bucket)),
+            Err(error) => {
+                note(node, report, Some(error));
+                break;
+            }
+        }
+    }
+    if is_permanent(TableId::Bucket, node.control.cluster.key_state()) {
+        let done = Job::done(empty.drain(..).map(|bucket| bucket.queued).collect());
+        note(node, report, node.rows.submit_at(epoch, done).await.err().map(WorkerError::from));
+    }
+    empty
 }
 
 /// The tombstones that are stored here, by table and partition; and the entries of those that are not (any more).
@@ -332,7 +362,8 @@ async fn look_up(
                 idle.push(queued);
                 continue;
             };
-            if is_permanent(table, node.control.cluster.key_state()) {
+            let needs_sweep = table == TableId::Bucket && stored.direct;
+            if is_permanent(table, node.control.cluster.key_state()) && !needs_sweep {
                 idle.push(queued);
                 continue;
             }

@@ -1,0 +1,63 @@
+//! The staged rows that a crash has left undecided: an index in memory of the entries in `tables::staged`.
+//!
+//! Rows are added only while the node serves no partition, so a request that has found no conflict with them cannot meet one later.
+
+use bytes::Bytes;
+use hayloft_common::layout::Partition;
+use hayloft_common::schema::ObjectRow;
+use parking_lot::RwLock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// An object's row that this node may have acknowledged, but has not applied.
+pub(crate) struct StagedRow {
+    /// The key of its entry in the metadata engine.
+    pub(crate) entry: Bytes,
+    pub(crate) partition: Partition,
+    pub(crate) row: ObjectRow,
+    /// Only in records that release 0.3 wrote.
+    pub(crate) has_events: bool,
+}
+
+/// The undecided rows of a node.
+#[derive(Default)]
+pub struct StagedRows {
+    rows: RwLock<BTreeMap<Partition, BTreeMap<Bytes, Arc<StagedRow>>>>,
+    decided: Notify,
+}
+
+impl StagedRows {
+    pub fn is_empty(&self) -> bool {
+        self.rows.read().is_empty()
+    }
+
+    pub(crate) fn has_partition(&self, partition: Partition) -> bool {
+        self.rows.read().contains_key(&partition)
+    }
+
+    /// The rows that `wanted` accepts, in the order of their entries.
+    pub(crate) fn matching(&self, wanted: impl Fn(&StagedRow) -> bool) -> Vec<Arc<StagedRow>> {
+        self.rows.read().values().flat_map(BTreeMap::values).filter(|row| wanted(row)).cloned().collect()
+    }
+
+    pub(crate) fn insert(&self, row: StagedRow) {
+        self.rows.write().entry(row.partition).or_default().insert(row.entry.clone(), Arc::new(row));
+    }
+
+    /// The deletion of the row's entry must be durable.
+    pub(crate) fn remove(&self, row: &StagedRow) {
+        let mut rows = self.rows.write();
+        let Some(of_partition) = rows.get_mut(&row.partition) else { return };
+        of_partition.remove(&row.entry);
+        if of_partition.is_empty() {
+            rows.remove(&row.partition);
+            self.decided.notify_one();
+        }
+    }
+
+    /// Waits until the last row of some partition is decided. For one waiter only.
+    pub(crate) async fn partition_decided(&self) {
+        self.decided.notified().await;
+    }
+}

@@ -1,0 +1,120 @@
+//! Refuses the requests whose answer depends on a staged row that a crash has left undecided (`common/docs/single-block.md`).
+//!
+//! Every check precedes the request's snapshot or commit, so a row that it finds decided is visible there.
+
+use super::Service;
+use crate::node::{Rows, StagedRow};
+use crate::tables::reaction::React as _;
+use hayloft_common::codec;
+use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of};
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::feed::Shard;
+use hayloft_proto::message::table::{ListEntry, ListKeysReply, ReadRow, RowBytes, WriteMode};
+use serde_bytes::ByteBuf;
+use std::sync::Arc;
+
+/// It names no key, because the client may have no right to see it.
+pub(super) fn refusal() -> RpcError {
+    let text = "this node is completing an upload that a crash interrupted, and the answer depends on it";
+    RpcError::remote(RemoteCode::NotReady, text)
+}
+
+/// Undecided rows that concern a request.
+pub(super) struct Undecided(Vec<Arc<StagedRow>>);
+
+impl Undecided {
+    fn refuse_if(&self, matters: impl Fn(&ObjectRow) -> bool) -> Result<(), RpcError> {
+        if self.0.iter().any(|staged| matters(&staged.row)) { Err(refusal()) } else { Ok(()) }
+    }
+
+    pub(super) fn check(&self) -> Result<(), RpcError> {
+        self.refuse_if(|_| true)
+    }
+
+    /// Checks a page that is complete below the sort key `end`.
+    pub(super) fn check_range(&self, end: Option<&ByteBuf>) -> Result<(), RpcError> {
+        self.refuse_if(|row| is_below(row, end))
+    }
+
+    /// A row does not change a common prefix whose witness precedes it.
+    pub(super) fn check_list(&self, page: &ListKeysReply) -> Result<(), RpcError> {
+        let hides = |entry: &ListEntry, row: &ObjectRow| {
+            matches!(entry, ListEntry::Prefix { prefix, witness } if row.key.starts_with(prefix)
+                && codec::decode::<ObjectRow>(witness).is_ok_and(|witness| witness.key < row.key))
+        };
+        self.refuse_if(|row| {
+            is_below(row, page.next.as_ref()) && !page.entries.iter().any(|entry| hides(entry, row))
+        })
+    }
+}
+
+fn is_below(row: &ObjectRow, end: Option<&ByteBuf>) -> bool {
+    end.is_none_or(|end| row.sort_key()[..] < end[..])
+}
+
+impl Service {
+    /// Checks that this node serves a partition key. Returns its undecided rows that `wanted` accepts and no stored row supersedes.
+    pub(super) async fn undecided(
+        &self,
+        table: TableId,
+        partition_key: &[u8],
+        wanted: impl Fn(&ObjectRow) -> bool + Send,
+    ) -> Result<Undecided, RpcError> {
+        self.node.control.check_place(&place_of(partition_key))?;
+        let mut found = self.node.control.staged.matching(|staged| {
+            table == TableId::Object && wanted(&staged.row) && staged.row.partition_key() == partition_key
+        });
+        if found.is_empty() {
+            return Ok(Undecided(found));
+        }
+        let tables = self.node.rows.plane()?.tables;
+        let filter = move |rows: &Rows| {
+            let view = rows.engine.snapshot();
+            found.retain(|staged| !tables.supersedes(&*view, &staged.row));
+            Ok(Undecided(found))
+        };
+        self.node.rows.blocking(filter).await
+    }
+
+    /// Checks that this node serves a row, and knows its state.
+    pub(super) async fn check_decided(&self, read: &ReadRow) -> Result<(), RpcError> {
+        self.undecided(read.table, &read.partition_key, |row| row.sort_key() == read.sort_key).await?.check()
+    }
+
+    /// Admits copies, and plain writes that have the same outcome with and without the undecided rows.
+    pub(super) async fn check_overwrite(&self, mode: WriteMode, rows: &[RowBytes]) -> Result<(), RpcError> {
+        if mode == WriteMode::Merge {
+            return Ok(());
+        }
+        self.check_keys(rows, |new, staged| {
+            new.stamp < staged.stamp || !new.is_current() || new.displaces(staged)
+        })
+        .await
+    }
+
+    /// Refuses a write if one of its rows `conflicts` with an undecided row of the same object.
+    pub(super) async fn check_keys(
+        &self,
+        rows: &[RowBytes],
+        conflicts: fn(&ObjectRow, &ObjectRow) -> bool,
+    ) -> Result<(), RpcError> {
+        if self.node.control.staged.is_empty() {
+            return Ok(());
+        }
+        for row in rows {
+            if row.table == TableId::Object
+                && let Ok(new) = codec::decode::<ObjectRow>(&row.bytes)
+            {
+                let wanted = |staged: &ObjectRow| staged.key == new.key && conflicts(&new, staged);
+                self.undecided(row.table, &new.partition_key(), wanted).await?.check()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A reader must not pass an event that is only staged.
+    pub(super) fn check_events_decided(&self, shard: Shard) -> Result<(), RpcError> {
+        Undecided(self.node.control.staged.matching(|staged| staged.has_events))
+            .refuse_if(|row| (row.bucket, row.shard) == (shard.bucket, shard.index))
+    }
+}
