@@ -145,3 +145,57 @@ async fn who_waits_to_send_nothing_is_asked_for_it() {
     let answer = crate::s3_support::raw(&c.addr, old.as_bytes(), false).await;
     assert_eq!(answer.status, 200);
 }
+
+#[tokio::test]
+async fn a_misaddressed_virtual_hosted_request_fails_with_advice() {
+    let world = world().await;
+    let c = &world.client;
+    for bucket in ["/photos", "/bucket"] {
+        c.send(ask("PUT", bucket)).await.expect(200);
+    }
+    let hosted = |method, target| ask(method, target).header("host", "Photos.example.test:3900");
+    for request in [
+        hosted("GET", "/?list-type=2"),
+        hosted("GET", "/?prefix=2026%2F"),
+        hosted("POST", "/?delete"),
+        hosted("GET", "/cat.jpg"),
+        hosted("PUT", "/cat.jpg").body("data"),
+        hosted("PUT", "/empty").header("x-amz-meta-mtime", "1"),
+        hosted("PUT", "/empty?partNumber=1&uploadId=1"),
+        hosted("PUT", "/2026/cat.jpg").body("data"),
+        hosted("DELETE", "/cat.jpg"),
+        hosted("DELETE", "/bucket?versionId=null"),
+        hosted("DELETE", "/bucket?uploadId=1"),
+    ] {
+        let (sent, answer) = (format!("{} {}", request.method, request.target), c.send(request).await);
+        assert!(answer.status >= 400 && answer.text().contains("root_domain"), "{sent}: {}", answer.text());
+    }
+    for (method, target, status) in
+        [("HEAD", "/", 405), ("PUT", "/", 405), ("DELETE", "/", 405), ("HEAD", "/cat.jpg", 404)]
+    {
+        c.send(hosted(method, target)).await.expect(status);
+    }
+    assert_eq!(c.send(ask("GET", "/")).await.text().matches("<Bucket>").count(), 2);
+
+    let other = world.with_rights(hayloft_common::schema::Permissions::ALL).await;
+    let concealed = other.send(hosted("GET", "/cat.jpg")).await.expect_error(404, "NoSuchBucket");
+    assert!(!concealed.text().contains("photos"), "{}", concealed.text());
+}
+
+#[tokio::test]
+async fn a_path_style_endpoint_may_begin_with_the_name_of_a_bucket() {
+    let world = world().await;
+    for (method, target, status) in [
+        ("PUT", "/photos", 200),
+        ("PUT", "/other", 200),
+        ("GET", "/", 200),
+        ("GET", "/?prefix=ph", 200),
+        ("HEAD", "/other", 200),
+        ("PUT", "/photos/key", 200),
+        ("PUT", "/other/key", 200),
+        ("DELETE", "/other/key", 204),
+        ("DELETE", "/other", 204),
+    ] {
+        world.client.send(ask(method, target).header("host", "photos.example.test")).await.expect(status);
+    }
+}

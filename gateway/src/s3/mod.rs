@@ -8,6 +8,7 @@
 //! headers, and cannot verify K2V signatures. After working around that, it would only provide the XML of about twenty small documents.
 
 pub mod actions;
+mod addressing;
 mod answer;
 mod cause;
 pub mod checksum;
@@ -52,6 +53,7 @@ use crate::offline::BucketHandler;
 use error::{Code, S3Error, S3Result};
 use futures::future::BoxFuture;
 use hayloft_common::env::Env;
+use hayloft_common::schema::KeyRow;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use operation::{Level, Who};
@@ -89,6 +91,14 @@ impl BucketHandler for S3Api {
 }
 
 impl S3 {
+    /// Advice for a path-style request whose host name begins with another of the key's buckets.
+    async fn addressing_hint(&self, key: Option<&KeyRow>, host: &str, path: &str) -> Option<String> {
+        if vhost::bucket_of_host(host, self.config.root_domain.as_deref()).is_some() {
+            return None;
+        }
+        Box::pin(addressing::hint(&self.gateway, key, host, &self.bucket(host, path)?)).await
+    }
+
     /// Turns a PostObject request into the PutObject request that its form stands for.
     async fn unpack_form(&self, request: &mut S3Request) -> S3Result<form::Reply> {
         let reply = form::unpack(request, &self.config, self.gateway.as_ref()).await?;
@@ -197,8 +207,23 @@ impl Api for S3 {
                 let who = requester.caller.key.as_ref().map_or(without_key, |key| &key.name.value).to_owned();
                 (who, operation.describe_change(&request.bucket))
             });
-            let response =
-                op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await?;
+            let key = request.requester.caller.key.clone();
+            if operation.name == "CreateBucket"
+                && addressing::has_object_metadata(&request.headers)
+                && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
+            {
+                let text = format!("The request has an object's metadata, but would create a bucket. {hint}");
+                return Err(S3Error::new(Code::InvalidRequest, text));
+            }
+            let mut done =
+                op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
+            if let Err(error) = &mut done
+                && addressing::is_symptom(error)
+                && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
+            {
+                error.message = format!("{}. {hint}", error.message.trim_end_matches('.'));
+            }
+            let response = done?;
             if let Some((who, what)) = change {
                 self.gateway.events.changed(&who, what);
             }

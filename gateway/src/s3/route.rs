@@ -4,6 +4,7 @@
 //! therefore rejected. So is any unknown parameter without a value on a request that modifies data, because it may be a future
 //! subresource. Other unknown parameters are ignored, as in S3, because applications add their own to URLs.
 
+use super::addressing;
 use super::error::{Code, S3Error, S3Result};
 use super::operation::{Level, Operation};
 use super::operations::{self, Row, SUB_RESOURCES};
@@ -13,45 +14,6 @@ use http::{HeaderMap, Method};
 
 /// The parameter that selects the listen call. Clients repeat it for each event name.
 const EVENTS: &str = "events";
-
-/// Parameters that only a listing of one bucket has.
-const LISTING_PARAMETERS: [&str; 8] = [
-    "list-type",
-    "delimiter",
-    "marker",
-    "max-keys",
-    "start-after",
-    "encoding-type",
-    "fetch-owner",
-    "key-marker",
-];
-/// Headers that show the write of an object, where the request would otherwise create a bucket.
-const OBJECT_HEADERS: [&str; 2] = ["x-amz-copy-source", "x-amz-sdk-checksum-algorithm"];
-
-/// Refuses a request whose path lacks the bucket, because the client has put that into the host name. It would otherwise run as an
-/// operation one level up: a listing as ListBuckets, which looks like an empty bucket, or DeleteObject as DeleteBucket.
-fn check_addressing(method: &Method, level: Level, query: &Query, headers: &HeaderMap) -> S3Result<()> {
-    let is_for_bucket = |name: &str| LISTING_PARAMETERS.contains(&name) || SUB_RESOURCES.contains(&name);
-    let named = query.get("x-id").and_then(|name| operations::all().find(|operation| operation.name == name));
-    let is_misaddressed = match level {
-        Level::Service => {
-            query.iter().any(|(name, _)| is_for_bucket(name))
-                || named.is_some_and(|named| named.level != level)
-        }
-        Level::Bucket => {
-            let is_bare_put = method == Method::PUT && query.iter().next().is_none();
-            named.is_some_and(|named| named.level == Level::Object)
-                || is_bare_put && OBJECT_HEADERS.iter().any(|name| headers.contains_key(*name))
-        }
-        Level::Object => false,
-    };
-    if !is_misaddressed {
-        return Ok(());
-    }
-    let text = "The path of the request does not name its bucket. If the host name does, use path-style addressing in the client, or \
-                set s3_api.root_domain on the gateway.";
-    Err(S3Error::new(Code::InvalidRequest, text))
-}
 
 /// Finds the operation. `query` without the parameters of a presigned URL.
 pub(super) fn route(
@@ -65,7 +27,7 @@ pub(super) fn route(
             "ListenNotification, which listens to all buckets (name one bucket)",
         ));
     }
-    check_addressing(method, level, query, headers)?;
+    addressing::check(method, level, query, headers)?;
     let is_meant = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
     let mut of_method = operations::rows().filter(is_meant).peekable();
     if of_method.peek().is_none() {
