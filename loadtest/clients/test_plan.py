@@ -3,11 +3,13 @@
 import json
 import re
 import subprocess
+from collections.abc import Callable
 from typing import Any
 
 import pytest
-from conftest import BIN, Cluster
+from conftest import BIN, Cluster, wait_for
 from console_browser import check_page, opened
+from machines import Machine
 from playwright.sync_api import BrowserContext, expect
 
 THREE = ["--home", "a=8T", "--home", "b=8TB", "--home", "c=8000 G"]
@@ -28,7 +30,7 @@ def schemes(*arguments: str) -> dict[str, Any]:
 def test_the_figures_of_the_manual_need_no_cluster() -> None:
     text = plan(*THREE, "--uplink", "40Mbit").stdout
     assert re.search(r"3 copies +8\.0 TB +2 sites +1 in 1,900,000", text), text
-    assert re.search(r"coded 2\+1 +16\.0 TB +1 site +1 in 1,500", text), text
+    assert re.search(r"coded 2\+1 +16\.0 TB +1 site +1 in 1,500 +1 in 1,100", text), text
     assert "survives one loss, not two" in text
     assert "Not possible: 5 copies needs 5 storage nodes" in text
 
@@ -95,6 +97,23 @@ def test_without_homes_the_sites_are_the_clusters(home: Cluster) -> None:
     assert found["current"] == ["oneCopy"]
     capacity = home.ctl("status")["nodes"][0]["role"]["capacity"]
     assert found["schemes"][0]["usableBytes"] == pytest.approx(capacity, rel=0.01)
+
+
+def test_the_clusters_gateways_and_bridges_are_counted(new: Callable[[str], Machine], closed_address: str) -> None:
+    paris = new("paris")
+    paris.init("--capacity", "8T")
+    for name in ["lyon", "nantes"]:
+        new(name).join_closed(paris.invite(name), closed_address, "--capacity", "8T")
+    wait_for(lambda: paris.nodes_up() == 3)
+    paris.ctl("layout", "apply", "--copies", "3")
+    wait_for(lambda: [site["noOpenPort"] for site in paris.ctl("plan")["sites"]] == [True, True, False])
+    found = paris.ctl("plan")
+    assert [site["noGateway"] for site in found["sites"]] == [True, True, False]
+    (copies,) = (scheme for scheme in found["schemes"] if scheme["scheme"] == "threeCopies")
+    assert round(copies["hoursWithoutWrites"] / 24) == 4 and round(copies["diskRepairSecs"] / 86400) == 30
+    bridge = new("vps")
+    bridge.join(paris.invite("vps", "--bridge"), "--address", bridge.address)
+    wait_for(lambda: paris.ctl("plan")["offSite"] == {"gateways": 0, "bridges": 1})
 
 
 def test_the_console_plans_edited_sites(home: Cluster, operator: BrowserContext) -> None:

@@ -22,6 +22,10 @@ pub enum PlanError {
     DuplicateSite { site: String },
     #[error("there are several witnesses: a cluster has at most one")]
     SeveralWitnesses,
+    #[error("there is no gateway: give at least one site a gateway")]
+    NoGateway,
+    #[error("the sites cannot reach each other: give at least one an open port, or add a bridge")]
+    NoOpenPort,
     #[error("site {site:?} has no disks, or a node without disks: add a disk, or remove it")]
     NoDisks { site: String },
     #[error("site {site:?} has a disk of size 0: give its size, such as 8 TB")]

@@ -19,7 +19,7 @@ mod year;
 pub use assumptions::{PlanAssumptions, StatedAssumption};
 pub use error::{MAX_NODES, PlanError};
 pub use monte_carlo::{Simulated, SimulatedLoss};
-pub use request::{PlanRequest, PlanSite};
+pub use request::{OffSite, PlanRequest, PlanSite};
 pub use scheme::Scheme;
 
 use failures::Failures;
@@ -43,6 +43,8 @@ pub struct Plan {
     pub current: Vec<Scheme>,
     /// What the figures leave out.
     pub caveats: Vec<String>,
+    #[serde(default)]
+    pub off_site: OffSite,
 }
 
 /// What a scheme gives on the sites of a plan.
@@ -92,30 +94,30 @@ pub struct ExcludedScheme {
     pub reason: String,
 }
 
-const CAVEATS: [&str; 3] = [
-    "The figures assume that every site has an open port and a gateway. If only one site has them, requests fail whenever that site is \
-     down, and repairs between the other sites share its uplink.",
+const CAVEATS: [&str; 2] = [
     "Failures are taken to be independent, which flatters the safest schemes most.",
     "Operator mistakes, bugs and attacks are not counted. Keep a backup.",
 ];
 
-impl Plan {
-    /// Counts the downtime of `site`, without which no request is served because it has the only `what`.
-    pub fn depend_on(&mut self, site: &str, what: &str) {
-        let site_hours = self.assumptions.site_downtime * YEAR_HOURS;
-        for scheme in &mut self.schemes {
-            for hours in [&mut scheme.hours_without_writes, &mut scheme.hours_without_reads] {
-                // A scheme with one copy already counts every site.
-                *hours = hours.max(site_hours);
-            }
-        }
-        self.caveats.retain(|caveat| caveat != CAVEATS[0]);
-        let text = format!(
-            "Site {site} has the only {what}, so the hours without service are at least its own downtime. If it also has the only open port, \
-             repairs between the other sites share its uplink, and take about twice as long."
-        );
-        self.caveats.insert(0, text);
+/// Says which gateways and bridges the figures count.
+fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
+    let (gateways, open) = (
+        sites.iter().filter(|site| !site.no_gateway).count(),
+        sites.iter().filter(|site| !site.no_open_port).count(),
+    );
+    if gateways == sites.len() && open == sites.len() {
+        return "The figures assume that every site has an open port and a gateway. If only one site has them, requests fail whenever \
+                that site is down, and repairs between the other sites share its uplink."
+            .to_owned();
     }
+    let also = |count: usize| if count == 0 { String::new() } else { format!(" (and {count} off site)") };
+    format!(
+        "The figures count a gateway at {gateways} of {} sites{}, and an open port at {open}{}. Requests need one of each, and \
+         traffic between closed sites also uses the uplink of an open one.",
+        sites.len(),
+        also(off_site.gateways),
+        also(off_site.bridges)
+    )
 }
 
 /// Estimates every scheme, by the closed form.
@@ -135,7 +137,8 @@ pub fn plan(request: &PlanRequest) -> Result<Plan, PlanError> {
         schemes,
         excluded,
         current: Vec::new(),
-        caveats: CAVEATS.map(str::to_owned).into(),
+        caveats: std::iter::once(network_caveat(request)).chain(CAVEATS.map(str::to_owned)).collect(),
+        off_site: request.off_site,
     })
 }
 

@@ -19,6 +19,17 @@ pub(super) struct Placement {
     pub uplinks: Vec<f64>,
     pub nodes: Vec<Node>,
     pub groups: Vec<Group>,
+    pub gateways: Providers,
+    /// Every site with an open port is a bridge.
+    pub bridges: Providers,
+}
+
+/// Where the gateways, or the bridges, are.
+pub(super) struct Providers {
+    /// In ascending order.
+    pub sites: Vec<usize>,
+    /// How many more there are, off site or at a witness that the scheme does not use.
+    pub others: usize,
 }
 
 pub(super) struct Node {
@@ -95,7 +106,16 @@ impl Placement {
         let uplink = |site: &&PlanSite| {
             site.uplink_bits_per_sec.unwrap_or(request.assumptions.uplink_bits_per_sec) as f64 / 8.0
         };
+        let providers = |has_one: fn(&PlanSite) -> bool, off_site: usize| {
+            let unused = request.sites.iter().filter(|site| !is_used(site) && has_one(site)).count();
+            Providers {
+                sites: (0..sites.len()).filter(|&index| has_one(sites[index])).collect(),
+                others: off_site.saturating_add(unused),
+            }
+        };
         Ok(Self {
+            gateways: providers(|site| !site.no_gateway, request.off_site.gateways),
+            bridges: providers(|site| !site.no_open_port, request.off_site.bridges),
             usable: layout.usable(scheme.class()),
             uplinks: sites.iter().map(uplink).collect(),
             groups: groups(&layout, scheme, &nodes),

@@ -15,6 +15,16 @@ pub struct PlanRequest {
     pub sites: Vec<PlanSite>,
     #[serde(default)]
     pub assumptions: PlanAssumptions,
+    #[serde(default)]
+    pub off_site: OffSite,
+}
+
+/// Machines that are at none of the sites, such as a rented bridge. Each is offline as often as a site, and has a fast link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OffSite {
+    pub gateways: usize,
+    pub bridges: usize,
 }
 
 /// A site: a zone of the layout.
@@ -31,6 +41,12 @@ pub struct PlanSite {
     /// The site has only a witness, which stores no data permanently.
     #[serde(default)]
     pub witness: bool,
+    /// The site's clients use a gateway elsewhere.
+    #[serde(default)]
+    pub no_gateway: bool,
+    /// The site reaches other such sites only through a bridge.
+    #[serde(default)]
+    pub no_open_port: bool,
 }
 
 impl PlanRequest {
@@ -49,8 +65,21 @@ impl PlanRequest {
         }
         match self.sites.iter().filter(|site| site.witness).count() {
             witnesses if witnesses == self.sites.len() => Err(PlanError::NoSites),
-            0 | 1 => Ok(()),
+            0 | 1 => self.validate_network(),
             _ => Err(PlanError::SeveralWitnesses),
+        }
+    }
+
+    fn validate_network(&self) -> Result<(), PlanError> {
+        if self.off_site.gateways == 0 && self.sites.iter().all(|site| site.no_gateway) {
+            Err(PlanError::NoGateway)
+        } else if self.sites.len() > 1
+            && self.off_site.bridges == 0
+            && self.sites.iter().all(|site| site.no_open_port)
+        {
+            Err(PlanError::NoOpenPort)
+        } else {
+            Ok(())
         }
     }
 }

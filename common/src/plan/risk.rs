@@ -3,9 +3,12 @@
 //! The sums count overlapping combinations more than once. They overestimate, but little while failures are rare.
 
 use super::failures::{Failure, Failures};
-use super::placement::{Group, Members, Placement};
+use super::placement::{Group, Members, Placement, Providers};
 use crate::layout::{ConsistencyMode, read_quorum, write_quorum};
 use std::collections::BTreeSet;
+
+/// More sites than this are hardly ever down together, and [`minimal`] takes exponential time in the size of a cut.
+const MAX_CUT_SITES: usize = 5;
 
 /// What can fail: a disk of a node, or a whole site.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -159,14 +162,42 @@ fn lacks_quorum(group: &Group, failed: Members, quorum: fn(ConsistencyMode, usiz
     members - (failed.count_ones() as usize) < quorum(ConsistencyMode::Consistent, members)
 }
 
-/// The fraction of the time in which some partition has no write quorum.
-pub(super) fn write_downtime(placement: &Placement, failures: &Failures) -> f64 {
-    let cuts = all_cuts(placement, |group, failed| lacks_quorum(group, failed, write_quorum));
-    let probability = |cut: &Cut| cut.iter().map(|&part| is_offline(failures, part)).product::<f64>();
-    minimal(&cuts).map(probability).fold(0.0, either)
+/// The gateways, and the bridges unless a site without one can serve every request by itself.
+fn needed_providers(placement: &Placement, fails: impl Fn(&Group, Members) -> bool) -> Vec<&Providers> {
+    let Placement { gateways, bridges, groups, .. } = placement;
+    let serves_alone = |site: &usize| {
+        !bridges.sites.contains(site)
+            && groups.iter().all(|group| !fails(group, group.select(|_, member| member.site != *site)))
+    };
+    if gateways.sites.iter().any(serves_alone) { vec![gateways] } else { vec![gateways, bridges] }
 }
 
-/// The fraction of the time in which some partition has no read quorum, or too few shares of some blocks.
+/// The fraction of the time in which one of the cuts holds, or all providers of one kind are offline.
+fn downtime(
+    mut cuts: BTreeSet<Cut>,
+    needed: &[&Providers],
+    failures: &Failures,
+    probability: impl Fn(&Cut) -> f64,
+) -> f64 {
+    let sites = |providers: &Providers| -> Cut { providers.sites.iter().copied().map(Part::Site).collect() };
+    let needed = || needed.iter().copied().filter(|providers| providers.sites.len() <= MAX_CUT_SITES);
+    cuts.extend(needed().filter(|providers| providers.others == 0).map(sites));
+    let with_others = needed().filter(|providers| providers.others > 0).filter_map(|providers| {
+        let sites = sites(providers);
+        let is_counted = cuts.iter().any(|cut| cut.iter().all(|part| sites.contains(part)));
+        (!is_counted).then(|| probability(&sites) * failures.site_downtime.powf(providers.others as f64))
+    });
+    minimal(&cuts).map(&probability).chain(with_others).fold(0.0, either)
+}
+
+/// The fraction of the time in which no gateway reaches a write quorum of some partition.
+pub(super) fn write_downtime(placement: &Placement, failures: &Failures) -> f64 {
+    let fails = |group: &Group, failed| lacks_quorum(group, failed, write_quorum);
+    let probability = |cut: &Cut| cut.iter().map(|&part| is_offline(failures, part)).product::<f64>();
+    downtime(all_cuts(placement, fails), &needed_providers(placement, fails), failures, probability)
+}
+
+/// The fraction of the time in which no gateway reaches a read quorum of some partition, or enough shares of some blocks.
 pub(super) fn read_downtime(placement: &Placement, failures: &Failures) -> f64 {
     let of_blocks = all_cuts(placement, Group::is_fatal);
     let mut cuts = all_cuts(placement, |group, failed| lacks_quorum(group, failed, read_quorum));
@@ -184,5 +215,6 @@ pub(super) fn read_downtime(placement: &Placement, failures: &Failures) -> f64 {
             cut.iter().map(|&part| is_offline(failures, part)).product()
         }
     };
-    minimal(&cuts).map(probability).fold(0.0, either)
+    let fails = |group: &Group, failed| group.is_fatal(failed) || lacks_quorum(group, failed, read_quorum);
+    downtime(cuts, &needed_providers(placement, fails), failures, probability)
 }

@@ -10,8 +10,8 @@ fn request(sites: &[&[u64]]) -> PlanRequest {
     let site = |(i, disks): (usize, &&[u64])| PlanSite {
         name: format!("site{i}"),
         nodes: vec![disks.iter().map(|size| size * TB).collect()],
-        uplink_bits_per_sec: None,
         witness: disks.is_empty(),
+        ..PlanSite::default()
     };
     PlanRequest { sites: sites.iter().enumerate().map(site).collect(), ..PlanRequest::default() }
 }
@@ -230,5 +230,60 @@ fn a_site_with_half_of_the_nodes_is_noted() {
         assert!(!estimated(&sites, scheme).note.unwrap().contains("majority"));
         sites.sites[0].nodes.push(vec![4 * TB]);
         assert!(estimated(&sites, scheme).note.unwrap().contains("majority"));
+    }
+}
+
+/// Gives a gateway, and an open port, only to the sites with these indexes.
+fn connected(mut request: PlanRequest, gateways: &[usize], open: &[usize]) -> PlanRequest {
+    for (i, site) in request.sites.iter_mut().enumerate() {
+        (site.no_gateway, site.no_open_port) = (!gateways.contains(&i), !open.contains(&i));
+    }
+    request
+}
+
+#[test]
+fn downtime_counts_gateways_and_bridges() {
+    let all = &[0, 1, 2][..];
+    // A site is offline 1 % of the time, and a given pair of sites 0.01 %.
+    for (gateways, open, rented, percent) in [
+        (all, all, 0, 0.03),
+        (&[0, 1], &[0, 1], 0, 0.03),
+        (&[0], &[0], 0, 1.01),
+        (&[0], all, 0, 1.01),
+        (all, &[0], 0, 1.01),
+        (&[0], &[1], 0, 1.99),
+        (all, &[], 1, 1.03),
+        (all, &[0], 1, 0.04),
+        (&[0], &[0], 1, 1.01),
+    ] {
+        let mut sites = connected(three_sites(), gateways, open);
+        sites.off_site.bridges = rented;
+        (sites.assumptions.disk_failure_rate, sites.assumptions.site_loss_rate) = (0.0, 0.0);
+        let found = estimated(&sites, Scheme::ThreeCopies);
+        assert_near(found.hours_without_writes, percent / 100.0 * YEAR_HOURS, 0.001);
+        assert_near(found.hours_without_reads, percent / 100.0 * YEAR_HOURS, 0.001);
+    }
+    assert_eq!(plan(&connected(three_sites(), &[], all)), Err(PlanError::NoGateway));
+    assert_eq!(plan(&connected(three_sites(), all, &[])), Err(PlanError::NoOpenPort));
+}
+
+#[test]
+fn a_site_that_serves_by_itself_needs_no_bridge() {
+    let (lone, pair) = (request(&[&[8]]), request(&[&[8], &[8]]));
+    assert_eq!(estimated(&lone, Scheme::OneCopy), estimated(&connected(lone, &[0], &[]), Scheme::OneCopy));
+    assert_eq!(
+        estimated(&pair, Scheme::TwoCopies),
+        estimated(&connected(pair, &[0, 1], &[0]), Scheme::TwoCopies)
+    );
+}
+
+#[test]
+fn repair_between_closed_sites_uses_the_uplink_of_the_bridge() {
+    for scheme in [Scheme::ThreeCopies, Scheme::Coded] {
+        let with = |open: &[usize]| estimated(&connected(three_sites(), &[0], open), scheme);
+        let (one, two) = (with(&[0]), with(&[0, 1]));
+        assert_eq!(two.disk_repair_secs, with(&[0, 1, 2]).disk_repair_secs);
+        assert_near(one.disk_repair_secs.unwrap(), 2.0 * two.disk_repair_secs.unwrap(), 1e-9);
+        assert!(one.yearly_loss > two.yearly_loss);
     }
 }

@@ -70,7 +70,7 @@ fn refill(
             for (site, part) in sources(placement, group, lost, member.site) {
                 fetched[member.node] += bytes * part;
                 if site != member.site {
-                    sent[site] += bytes * part;
+                    send(placement, &mut sent, (site, member.site), bytes * part);
                 }
             }
         }
@@ -108,6 +108,17 @@ fn sources(placement: &Placement, group: &Group, lost: Members, site: usize) -> 
     sites.into_iter().map(|site| (site, placement.uplinks[site] / total)).collect()
 }
 
+/// Adds a transfer to the bytes that each site sends. Between two closed sites, the open ones forward it in equal parts.
+fn send(placement: &Placement, sent: &mut [f64], (from, to): (usize, usize), bytes: f64) {
+    let bridges = &placement.bridges.sites;
+    sent[from] += bytes;
+    if !bridges.contains(&from) && !bridges.contains(&to) {
+        for &bridge in bridges {
+            sent[bridge] += bytes / bridges.len() as f64;
+        }
+    }
+}
+
 /// The time in which each site sends its bytes over its whole uplink.
 fn uplink_secs(placement: &Placement, sent: &[f64]) -> f64 {
     sent.iter().zip(&placement.uplinks).map(|(bytes, uplink)| bytes / uplink).fold(0.0, f64::max)
@@ -119,7 +130,11 @@ pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
         let mut members = placement.groups.iter().flat_map(|group| &group.members);
         members.any(|member| member.site == *site && member.share != Share::Nothing)
     };
-    let sites = (0..placement.uplinks.len()).filter(stores);
+    // Downloads start at a gateway. If none is beside data, the figure is for one that would be.
+    let gateways = &placement.gateways.sites;
+    let has_local_gateway = gateways.iter().any(stores);
+    let sites = (0..placement.uplinks.len())
+        .filter(|site| stores(site) && (!has_local_gateway || gateways.contains(site)));
     let secs = sites.map(|site| secs_per_downloaded_byte(placement, site)).fold(0.0, f64::max);
     (secs > 0.0).then(|| 1.0 / secs)
 }
@@ -132,7 +147,7 @@ fn secs_per_downloaded_byte(placement: &Placement, site: usize) -> f64 {
         let (local, remote): (Vec<&Member>, Vec<&Member>) = holders.partition(|member| member.site == site);
         let missing = (1.0 - local.iter().map(|member| member.size()).sum::<f64>()).max(0.0);
         for member in &remote {
-            sent[member.site] += group.fraction * missing / remote.len() as f64;
+            send(placement, &mut sent, (member.site, site), group.fraction * missing / remote.len() as f64);
         }
     }
     uplink_secs(placement, &sent)

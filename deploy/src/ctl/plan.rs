@@ -9,7 +9,7 @@ use crate::client::read;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use hayloft_common::config::size::{TimeUnit, UnitError, human_size, parse_duration_in, parse_size};
-use hayloft_common::plan::{self, Plan, PlanAssumptions, PlanRequest, PlanSite, Simulated};
+use hayloft_common::plan::{self, OffSite, Plan, PlanAssumptions, PlanRequest, PlanSite, Simulated};
 use hayloft_proto::admin::Endpoint;
 use serde_json::json;
 
@@ -74,16 +74,20 @@ pub struct Options {
 
 /// Runs the command.
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
-    let (sites, current) = if options.home.is_empty() {
+    let (sites, off_site, current) = if options.home.is_empty() {
         let cluster = cluster_plan(connection)
             .await
             .context("cannot read the cluster's sites (to plan without a cluster, use --home NAME=SIZE)")?;
         // Another witness makes it another cluster.
-        (cluster.sites, if options.witness.is_none() { cluster.current } else { Vec::new() })
+        (
+            cluster.sites,
+            cluster.off_site,
+            if options.witness.is_none() { cluster.current } else { Vec::new() },
+        )
     } else {
-        (homes(&options.home).map_err(escaped)?, Vec::new())
+        (homes(&options.home).map_err(escaped)?, OffSite::default(), Vec::new())
     };
-    let request = options.request(sites).map_err(escaped)?;
+    let request = options.request(sites, off_site).map_err(escaped)?;
     let mut plan = Plan { current, ..plan::plan(&request)? };
     for stated in plan.stated_assumptions.iter_mut().filter(|stated| options.is_given(&stated.option)) {
         "given".clone_into(&mut stated.source);
@@ -130,7 +134,7 @@ impl Options {
         options.contains(&(option, true))
     }
 
-    fn request(&self, mut sites: Vec<PlanSite>) -> anyhow::Result<PlanRequest> {
+    fn request(&self, mut sites: Vec<PlanSite>, off_site: OffSite) -> anyhow::Result<PlanRequest> {
         let default = PlanAssumptions::default();
         let mut assumptions = PlanAssumptions {
             disk_failure_rate: self.disk_failure.unwrap_or(default.disk_failure_rate),
@@ -153,7 +157,11 @@ impl Options {
                     "--witness {name}: give only the name of one site; the spool's size does not affect a plan"
                 );
             }
-            site_named(&mut sites, name).witness = true;
+            let is_new = sites.iter().all(|site| site.name != *name);
+            let site = site_named(&mut sites, name);
+            site.witness = true;
+            // A witness that is added to a running cluster must not hide that the cluster has only one gateway.
+            site.no_gateway |= is_new && self.home.is_empty();
         }
         for uplink in &self.uplink {
             let Some((name, rate)) = uplink.rsplit_once('=') else {
@@ -165,7 +173,7 @@ impl Options {
             };
             site.uplink_bits_per_sec = Some(bits_per_sec(rate)?);
         }
-        Ok(PlanRequest { sites, assumptions })
+        Ok(PlanRequest { sites, assumptions, off_site })
     }
 }
 

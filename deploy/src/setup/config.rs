@@ -1,4 +1,4 @@
-//! The text of the configuration files: new ones, and the edit that converts a gateway's.
+//! The text of the configuration files: new ones, and edits that keep the rest of a file.
 
 use super::paths::{Kind, Paths};
 use std::net::SocketAddr;
@@ -104,6 +104,20 @@ pub(super) fn with_lines(text: &str, lines: &[String]) -> Result<String, toml::d
     Ok(edited)
 }
 
+/// Puts `item` first in the top-level array `key`, which is added if it is missing. Every other byte stays.
+pub(super) fn with_item(text: &str, key: &str, item: &str) -> anyhow::Result<String> {
+    let table = DeTable::parse(text)?;
+    let Some((_, array)) = table.get_ref().iter().find(|(name, _)| name.get_ref() == key) else {
+        return Ok(with_lines(text, &[format!("{key} = {}", list([item]))])?);
+    };
+    let (before, value) = text.split_at(array.span().start);
+    let Some(items) = value.strip_prefix('[') else { anyhow::bail!("`{key}` is not an array") };
+    let separator = if items.starts_with(']') { "" } else { ", " };
+    let edited = format!("{before}[{}{separator}{items}", string(item));
+    DeTable::parse(&edited)?;
+    Ok(edited)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,5 +170,17 @@ mod tests {
         assert_eq!(with_lines("storage_peers = []", &lines).unwrap(), "storage_peers = []\na = 1\nb = 2\n");
         assert_eq!(with_lines("c = 3\r\n", &lines).unwrap(), "a = 1\r\nb = 2\r\nc = 3\r\n");
         assert!(with_lines("a = 0\n", &lines).is_err());
+    }
+
+    #[test]
+    fn an_item_is_added_to_an_array_in_any_form() {
+        for (before, after) in [
+            ("p = []", "p = [\"a:1\"]"),
+            ("\u{feff}p = [ # mine\n'b:2',\n]", "\u{feff}p = [\"a:1\",  # mine\n'b:2',\n]"),
+            ("#p = []\n[t]\np = []", "p = [\"a:1\"]\n#p = []\n[t]\np = []"),
+        ] {
+            assert_eq!(with_item(before, "p", "a:1").unwrap(), after);
+        }
+        assert!(with_item("p = 1", "p", "a:1").is_err());
     }
 }

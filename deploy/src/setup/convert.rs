@@ -122,7 +122,7 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
     let is_unit = !options.machine.no_start && gateway.file == gateway.paths.config(Kind::Gateway);
     let is_restarted = needs_restart
         && is_unit
-        && services::restart_gateway(&gateway.paths, &mut outcome).await? == Started::Yes;
+        && services::restart(&gateway.paths, Kind::Gateway, &mut outcome).await? == Started::Yes;
     describe(options, &gateway, needs_restart && !is_restarted, &mut outcome);
     Ok(outcome)
 }

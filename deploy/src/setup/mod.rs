@@ -4,6 +4,7 @@
 //! missing: keys first, then rosters, then configuration. So it can be repeated after an interruption at any point, and it
 //! never replaces a configuration that somebody has edited.
 
+mod add_peer;
 mod config;
 mod convert;
 mod disks;
@@ -52,6 +53,11 @@ pub enum Command {
     #[command(after_help = "Examples:\n  sudo hayloft recover --address paris.example.org --zone paris\n  \
         sudo hayloft recover --no-storage --peer lyon.example.org:3901")]
     Recover(options::RecoverOptions),
+    /// Make this machine dial another storage node, such as when the only one that it knew is lost, and restart its daemons
+    #[command(
+        after_help = "It needs no gateway and no recovery key.\n\nExample:\n  sudo hayloft add-peer lille.example.org"
+    )]
+    AddPeer(options::AddPeerOptions),
 }
 
 /// Runs a command. Only `init --existing` uses `connection`.
@@ -61,6 +67,7 @@ pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<R
         Command::Init(options) if options.existing => convert::run(options, connection).await,
         Command::Init(options) => init::run(options).await,
         Command::Join(options) => join::run(options).await,
+        Command::AddPeer(options) => add_peer::run(options).await,
         Command::Recover(options) => recover::run(options).await,
     };
     outcome?.report()

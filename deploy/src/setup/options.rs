@@ -1,4 +1,4 @@
-//! The command lines of `init`, `join` and `recover`.
+//! The command lines of `init`, `join`, `recover` and `add-peer`.
 
 use super::names;
 use super::network::{self, Address, DEFAULT_RPC_PORT};
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// A smaller capacity is a number without its unit.
 const MIN_CAPACITY: u64 = 10_000_000;
 
-/// What all three commands need to know about this machine.
+/// What `init`, `join` and `recover` need to know about this machine.
 #[derive(Args, Debug)]
 pub(super) struct MachineOptions {
     /// DNS name or IP address at which other sites reach this machine; the default port is that of --rpc-port
@@ -146,6 +146,17 @@ pub struct RecoverOptions {
     pub(super) no_storage: bool,
     #[command(flatten)]
     pub(super) machine: MachineOptions,
+}
+
+/// Options of `hayloft add-peer`.
+#[derive(Args, Debug)]
+pub struct AddPeerOptions {
+    /// Address of a storage node or bridge of this cluster that has an open port
+    #[arg(value_name = "HOST[:PORT]")]
+    pub(super) peer: Address,
+    /// The directory below which this machine was set up
+    #[arg(long, value_name = "DIR", default_value = "/")]
+    pub(super) prefix: PathBuf,
 }
 
 pub(crate) fn parse_capacity(text: &str) -> Result<u64, String> {

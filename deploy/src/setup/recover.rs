@@ -9,7 +9,6 @@ use super::machine::Machine;
 use super::network::DEFAULT_RPC_PORT;
 use super::options::RecoverOptions;
 use super::outcome::Outcome;
-use super::paths::Kind;
 use super::{local_api, names, new_key, services, survivors};
 use crate::ctl::table::quoted;
 use crate::ctl::{Connection, Signer};
@@ -59,8 +58,8 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         && peers.iter().any(|peer| config.storage_peers.iter().all(|known| known.addr != *peer))
     {
         installer.outcome.warn(format!(
-            "--peer is ignored, because the gateway is set up already: change `storage_peers` in {}, and restart the gateway",
-            machine.paths.config(Kind::Gateway).display()
+            "--peer is ignored, because the gateway is set up already: run `{} HOST`",
+            machine.command("add-peer")
         ));
     }
     let is_new = machine.gateway.config.is_none();
@@ -88,7 +87,7 @@ async fn enrol(
     anyhow::ensure!(
         has_node || !peers.is_empty() || daemons.node && address.is_some(),
         "this machine could not find the cluster: name a surviving node with --peer. If none is reachable, set up a storage node \
-         with --address set to the address of the lost machine, which the others keep dialling"
+         with --address: that of the lost machine, which the others keep dialling, or a new one for `hayloft add-peer`"
     );
     let plan = installer.plan(daemons, peers)?;
     let key = recovery_key::read(options.recovery_key_file.as_deref())?;
@@ -206,6 +205,9 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
              this machine.",
             ports.rpc.port()
         ));
+        outcome.say(format!(
+            "If the lost machine had another address, run `hayloft add-peer {address}` on each surviving machine."
+        ));
         outcome.say("If none appears, check the recovery key; a cluster that was converted from rpc_secret needs --cluster-id.");
     }
     let is_known = describe_encryption(machine, outcome);
@@ -226,13 +228,16 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
         let assign =
             format!("hayloft layout assign {id} --zone {zone} --capacity {}", capacity_text(capacity));
         outcome.next("The layout is unchanged. Stage a role for this machine's node:", &[assign]);
+    } else if machine.node.config.is_some() {
+        outcome
+            .say("If this machine's node has no role yet, the status ends with the command that stages one.");
     }
     let text = if outcome.encryption == Some(EncryptionState::Off) {
         "Remove each lost machine. That command shows how to apply the layout:"
     } else {
         "Remove each lost machine. That rotates the keys that its gateway had, and shows how to apply the layout:"
     };
-    outcome.next(text, &["hayloft remove NAME".into()]);
+    outcome.next(text, &["hayloft remove NAME --yes".into()]);
 }
 
 /// A size that parses back exactly, in a decimal unit where one fits.

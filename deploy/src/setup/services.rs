@@ -68,13 +68,13 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
     }
 }
 
-/// Restarts the gateway if systemd runs it.
-pub(super) async fn restart_gateway(paths: &Paths, outcome: &mut Outcome) -> anyhow::Result<Started> {
-    if !is_systemd_running(paths) || !ask("is-active", Kind::Gateway).await? {
+/// Restarts a daemon if systemd runs it.
+pub(super) async fn restart(paths: &Paths, kind: Kind, outcome: &mut Outcome) -> anyhow::Result<Started> {
+    if !is_systemd_running(paths) || !ask("is-active", kind).await? {
         return Ok(Started::LeftToUser);
     }
-    act("restart", Kind::Gateway).await?;
-    outcome.changes.push(format!("restarted {}", unit(Kind::Gateway)));
+    act("restart", kind).await?;
+    outcome.changes.push(format!("restarted {}", unit(kind)));
     Ok(Started::Yes)
 }
 

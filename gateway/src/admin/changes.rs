@@ -391,7 +391,7 @@ impl Admin {
             E::ForgetClusterNode => format!("forgot node {}", self.node_label(&text(&body["id"]))),
             E::ImportRoster => {
                 format!(
-                    "imported a roster{}",
+                    "applied a signed change{}",
                     details(self.roster_news(body["roster"].as_str().unwrap_or_default()))
                 )
             }

@@ -42,7 +42,7 @@ pub(super) use {
     problems::Problem,
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks},
-    routes::{bridged_routes, indispensable_zone},
+    routes::{bridged_routes, has_open_port},
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed, bucket_name, feed_record},
     warnings::layout_warnings,

@@ -1,13 +1,14 @@
 //! PlanCluster: capacity planning for given sites, or for the zones of the cluster.
 
-use super::health::{Facts, indispensable_zone};
+use super::health::{Facts, has_open_port};
+use super::overview::DOWN_AFTER_SECS;
 use super::{Admin, AdminError};
-use hayloft_common::plan::{self, Plan, PlanRequest, PlanSite, Scheme};
-use std::collections::BTreeMap;
+use hayloft_common::plan::{self, OffSite, Plan, PlanRequest, PlanSite, Scheme};
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Admin {
     pub(super) async fn plan(&self, mut request: PlanRequest) -> Result<Plan, AdminError> {
-        let (mut current, mut sole_site) = (Vec::new(), None);
+        let mut current = Vec::new();
         if request.sites.is_empty() {
             self.membership.round().await;
             self.monitor.poll_nodes().await;
@@ -19,16 +20,34 @@ impl Admin {
             }
             request.sites = sites(&facts);
             current = Scheme::of_layout(facts.layout.newest());
-            sole_site = indispensable_zone(&facts).map(|(zone, what)| (zone.to_owned(), what));
+            request.off_site = connect(&mut request.sites, &facts, self.gateway_zones(&facts).await);
         }
         let planned = self.membership.cluster().env().run_blocking(move || plan::plan(&request)).await;
         let planned = planned.map_err(|_| AdminError::unavailable("the gateway is stopping"))?;
-        let mut plan = planned.map_err(|error| AdminError::bad(error.to_string()))?;
-        if let Some((site, what)) = sole_site {
-            plan.depend_on(&site, what);
-        }
+        let plan = planned.map_err(|error| AdminError::bad(error.to_string()))?;
         Ok(Plan { current, ..plan })
     }
+
+    /// The zones of the roster's gateways. With a shared secret, only those that are running are known.
+    async fn gateway_zones(&self, facts: &Facts) -> BTreeSet<Option<String>> {
+        if !facts.gateway_machines.is_empty() && !facts.is_converting {
+            return facts.gateway_zones().into_iter().map(|zone| Some(zone.to_owned())).collect();
+        }
+        let records = self.announcer.gateways(false).await.records.into_iter();
+        records.filter(|record| record.silent_secs < DOWN_AFTER_SECS).map(|record| record.info.zone).collect()
+    }
+}
+
+/// Marks the sites without a gateway or an open port, and counts the gateways and bridges elsewhere.
+fn connect(sites: &mut [PlanSite], facts: &Facts, mut gateways: BTreeSet<Option<String>>) -> OffSite {
+    let open = facts.nodes.keys().filter(|id| has_open_port(facts, **id));
+    let open: Vec<Option<&str>> = open.map(|id| facts.layout.newest().zone_of(*id)).collect();
+    for site in sites {
+        site.no_gateway = !gateways.remove(&Some(site.name.clone()));
+        // If no port is known to be open, nothing is known about the routes.
+        site.no_open_port = !open.is_empty() && !open.contains(&Some(site.name.as_str()));
+    }
+    OffSite { gateways: gateways.len(), bridges: open.iter().filter(|zone| zone.is_none()).count() }
 }
 
 /// The zones of the newest layout, with the disks that their nodes last reported.

@@ -74,6 +74,9 @@ pub struct ClusterHealth {
     /// *Extension*; present if the layout has a witness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessStatus>,
+    /// *Extension*: the section of the manual for each warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warning_manual: Vec<String>,
 }
 
 /// Blocks of which not every node keeps a whole copy. Bytes are those on the disks of the nodes that answer.

@@ -58,7 +58,7 @@ pub struct Secured {
 #[derive(Debug, thiserror::Error)]
 pub enum SecureError {
     #[error(
-        "expected node {expected}, but node {found} answered: its key was replaced, or the address now belongs to another node"
+        "expected node {expected}, but node {found} answered: the address leads to another node from here, or its key was replaced"
     )]
     WrongPeer { expected: NodeId, found: NodeId },
     #[error("TLS handshake failed: {0}; is there a Hayloft node of this cluster at that address?")]

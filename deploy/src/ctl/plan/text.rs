@@ -43,10 +43,17 @@ fn sites(plan: &Plan) -> Table {
             site.nodes.iter().map(node).collect::<Vec<_>>().join("; ")
         }
     };
-    let mut table = Table::new(&["Site", ">Uplink", "Disks"]);
+    let mut table = Table::new(&["Site", ">Uplink", "Disks", "Gateway", "Open port"]);
+    let unless = |is_missing: bool| if is_missing { "no" } else { "yes" }.to_owned();
     for site in &plan.sites {
         let uplink = site.uplink_bits_per_sec.unwrap_or(plan.assumptions.uplink_bits_per_sec);
-        table.row([site.name.clone(), format!("{} Mbit/s", uplink as f64 / 1e6), disks(site)]);
+        table.row([
+            site.name.clone(),
+            format!("{} Mbit/s", uplink as f64 / 1e6),
+            disks(site),
+            unless(site.no_gateway),
+            unless(site.no_open_port),
+        ]);
     }
     table
 }

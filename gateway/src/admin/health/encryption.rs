@@ -131,7 +131,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         all.push(problem(
             WAITS_FOR_KEY,
             "This gateway has not received the cluster's keys, so it cannot serve requests.".to_owned(),
-            "Start another gateway, which passes them on. If there is none, run `hayloft rotate --yes` with the recovery key.",
+            "Start another gateway, which passes them on. If there is none, run `hayloft recover` on this machine, with the recovery key.",
         ));
     }
     let mut recent = rejected_rows(facts);
@@ -318,7 +318,10 @@ mod tests {
         facts.encryption.lacks_keys = true;
         let health = assess(&facts);
         assert_eq!(health.status, HealthStatus::Unavailable);
-        assert!(health.summary.contains("keys") && health.advice[0].contains("hayloft rotate"), "{health:?}");
+        assert!(
+            health.summary.contains("keys") && health.advice[0].contains("hayloft recover"),
+            "{health:?}"
+        );
     }
 
     #[test]

@@ -41,8 +41,8 @@ pub struct Facts {
     pub encryption: EncryptionFacts,
     /// `None` until the feeds have been surveyed.
     pub feeds: Option<Arc<[BucketFeed]>>,
-    /// The machines of the roster that have a gateway.
-    pub gateway_machines: Vec<String>,
+    /// The machines of the roster that have a gateway, each with its zone in the roster.
+    pub gateway_machines: BTreeMap<String, String>,
     /// A copy of the recovery key lies on this gateway's machine.
     pub has_recovery_key: bool,
 }
@@ -182,17 +182,25 @@ impl Facts {
         up.len() == 1 && zones(true).difference(&up).count() > 1
     }
 
-    /// The zone in which all gateways run, if the layout has other zones. A gateway on a machine without a node may be anywhere.
-    pub(super) fn sole_gateway_zone(&self) -> Option<&str> {
+    /// The zones with a gateway. The role of a machine's node overrides the zone with which the machine joined.
+    pub fn gateway_zones(&self) -> BTreeSet<&str> {
         let zone_of = |machine: &String| {
             let mut nodes =
                 self.nodes.iter().filter(|(_, node)| !node.removed && node.machine.as_ref() == Some(machine));
             nodes.find_map(|(id, _)| self.zone(*id))
         };
-        let zone = zone_of(self.gateway_machines.first()?)?;
-        let has_others = self.layout.current.roles.values().any(|role| role.zone != zone);
-        (has_others && self.gateway_machines.iter().all(|machine| zone_of(machine) == Some(zone)))
-            .then_some(zone)
+        self.gateway_machines.iter().map(|(machine, zone)| zone_of(machine).unwrap_or(zone)).collect()
+    }
+
+    /// The zone of the layout in which all gateways run, if the layout has other zones.
+    pub(super) fn sole_gateway_zone(&self) -> Option<&str> {
+        let gateways = self.gateway_zones();
+        let zones: BTreeSet<&str> =
+            self.layout.current.roles.values().map(|role| role.zone.as_str()).collect();
+        gateways
+            .first()
+            .copied()
+            .filter(|zone| gateways.len() == 1 && zones.len() > 1 && zones.contains(zone))
     }
 
     /// The nodes whose last verification found problems, and how many.

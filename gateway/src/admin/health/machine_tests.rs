@@ -72,6 +72,7 @@ fn the_only_open_home_is_a_single_point_of_failure() {
     assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
     let expected = "m0 (00000000) is a single point of failure: it is the only bridge between m1 (01010101) and m2 (02020202).";
     assert!(health.warnings[0].starts_with(expected), "{:?}", health.warnings);
+    assert_eq!(health.warning_manual, ["installation.md#open-a-second-port"]);
     assert_eq!(health.redundancy.unwrap().zone_failures_tolerated, 0);
 }
 
@@ -236,7 +237,8 @@ fn addresses_are_classified() {
 fn a_recovered_machine_that_no_node_has_accepted_suspects_the_key() {
     let facts = Facts { is_recovering: true, ..open_cluster(3, 3) };
     assert!(assess(&facts).encryption.is_none());
-    assert!(next_steps(&facts)[0].text.contains("wrong recovery key"));
+    assert_eq!(commands(&facts), ["hayloft add-peer m0.example.org:3901"]);
+    assert!(next_steps(&facts)[1].text.contains("wrong recovery key"));
 }
 
 #[test]
@@ -245,4 +247,48 @@ fn an_unfinished_conversion_is_a_warning() {
     assert!(assess(&facts).warnings[0].contains("`hayloft init --existing --finish`"));
     node(&mut facts, 2).machine = None;
     assert!(assess(&facts).warnings[0].contains("n2 (02020202)"));
+}
+
+/// Stops a node, and closes the others' connections to it.
+fn cut_off(facts: &mut Facts, lost: usize) {
+    stop(facts, lost);
+    for n in 0..facts.nodes.len() {
+        report(facts, n).peers.retain(|link| link.id != id(lost));
+    }
+}
+
+#[test]
+fn a_lost_bridge_is_named_as_the_cause() {
+    for (mut facts, bridge) in [(connect(cluster(&[0, 1, 2], 3), &[1]), 1), (with_bridge(&[3]), 3)] {
+        node(&mut facts, 2).address = Some("192.168.1.2:3901".into());
+        cut_off(&mut facts, 2);
+        assert_eq!(assess(&facts).problems, ["Storage node m2 (02020202) is down."]);
+        cut_off(&mut facts, bridge);
+        let health = assess(&facts);
+        let (what, advice) = (health.problems.last().unwrap(), health.advice.last().unwrap());
+        assert!(what.contains(&format!("every bridge to it is down: m{bridge}")), "{what}");
+        assert!(advice.contains("hayloft add-peer") && !advice.contains("dial error"), "{advice}");
+        assert!(!health.advice.concat().contains("loss of quorum"), "{health:?}");
+        assert!(has_open_port(&facts, id(bridge)) && !has_open_port(&facts, id(2)));
+    }
+}
+
+#[test]
+fn a_recovered_node_gets_the_zone_of_its_gateway() {
+    let mut facts = open_cluster(3, 3);
+    node(&mut facts, 0).beside = false;
+    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), beside: true, ..good_node(3) });
+    facts.gateway_machines = [("m0".into(), "z0".into()), ("m3".into(), "l'Est".into())].into();
+    assert!(commands(&facts).is_empty());
+    cut_off(&mut facts, 0);
+    let removal = "hayloft remove m0 --yes";
+    assert_eq!(commands(&facts), [r"assign m3 --zone 'l'\''Est' --capacity 100000MB", removal]);
+    let mut without_majority = facts.clone();
+    cut_off(&mut without_majority, 1);
+    assert!(commands(&without_majority).is_empty());
+    join(&mut facts, 3);
+    node(&mut facts, 3).beside = true;
+    assert_eq!(commands(&facts), [removal]);
+    remove(&mut facts, 0);
+    assert_eq!(commands(&facts), ["apply --copies 3", "wait"]);
 }

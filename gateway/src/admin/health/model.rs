@@ -71,6 +71,8 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         let rejected_rows = facts.encryption.rejections.get(&id).map(|rejections| rejections.count);
         NodeHealth { id, state, rejected_rows, shares: node_shares(facts, id) }
     };
+    let (warning_manual, warnings) =
+        warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();
     ClusterHealth {
         status,
         known_nodes: facts.nodes.len(),
@@ -85,7 +87,8 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
-        warnings: encryption::warnings(facts).into_iter().chain(warnings(facts, &states)).collect(),
+        warnings,
+        warning_manual,
         redundancy,
         capacity: capacity(facts),
         stored: facts.stored,

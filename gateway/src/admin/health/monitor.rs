@@ -267,7 +267,7 @@ impl Monitor {
             encryption,
             feeds: self.survey.feeds(),
             has_recovery_key: state.recovery_key_file.as_deref().is_some_and(Path::exists),
-            gateway_machines: gateways.map(|member| member.name.clone()).collect(),
+            gateway_machines: gateways.map(|member| (member.name.clone(), member.zone.clone())).collect(),
         }
     }
 

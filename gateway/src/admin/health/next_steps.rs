@@ -1,12 +1,13 @@
 //! The commands that are due after machines have joined or were removed.
 
-use super::facts::Facts;
+use super::capacity::size_of_disks;
+use super::facts::{Facts, is_plain_name};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     Acks, ConsistencyMode, Layout, Partition, Role, ZoneRedundancy, read_quorum, risk,
 };
 use hayloft_common::limits::REPLICATION_FACTORS;
-use hayloft_proto::admin::NextStep;
+use hayloft_proto::admin::{NextStep, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
 const WAIT: &str = "hayloft layout wait";
@@ -35,9 +36,15 @@ fn skip_command(version: u64) -> String {
 /// In order; none if nothing is due.
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if facts.is_recovering {
-        let text = "Wait for the surviving nodes. If none appears, read this machine's logs: \"belongs to another cluster\" means \
-                    that `hayloft recover` was given the wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
-        return vec![step(text, Vec::new())];
+        let dial = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
+        let key = "If none appears, read this machine's logs: \"belongs to another cluster\" means that `hayloft recover` was given the \
+                   wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
+        let address =
+            facts.nodes.values().filter(|node| node.beside).find_map(|node| node.address.as_deref());
+        return vec![
+            step(dial, vec![format!("hayloft add-peer {}", quoted(address.unwrap_or("HOST")))]),
+            step(key, Vec::new()),
+        ];
     }
     let (layout, newest) = (&facts.layout, facts.layout.newest());
     let removed: BTreeSet<NodeId> =
@@ -91,12 +98,55 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         );
         steps.push(step(text, Vec::new()));
     }
-    if is_leaving {
+    if let Some(step) = after_recovery(facts, &roles) {
+        steps.push(step);
+    } else if is_leaving {
         steps.push(after_removal(facts, &roles, &unstaged));
     } else if !joined.is_empty() && not_started.is_empty() {
         steps.extend(after_joining(facts, &roles));
     }
     steps
+}
+
+/// A zone or an address as one word of a command line.
+fn quoted(text: &str) -> String {
+    if text.split(':').all(is_plain_name) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+/// What `hayloft recover` leaves to do while this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
+fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
+    let (id, own) = facts
+        .nodes
+        .iter()
+        .find(|(id, node)| node.beside && !node.bridge_only && !facts.layout.has_role(**id))?;
+    let zone = facts.gateway_machines.get(own.machine.as_ref()?)?;
+    let is_down = |id: NodeId| facts.state(id) == NodeState::Down;
+    let has_gateway = |id: &NodeId| {
+        facts
+            .nodes
+            .get(id)
+            .and_then(|node| node.machine.as_ref())
+            .is_some_and(|name| facts.gateway_machines.contains_key(name))
+    };
+    let lost: Vec<NodeId> = roles.keys().copied().filter(has_gateway).filter(|other| other != id).collect();
+    if lost.is_empty() || !lost.iter().copied().all(is_down) || !has_majority(facts, is_down) {
+        return None;
+    }
+    let megabytes = size_of_disks(own.current()?) / 1_000_000;
+    let assign = (!roles.contains_key(id)).then(|| {
+        format!(
+            "hayloft layout assign {} --zone {} --capacity {megabytes}MB",
+            facts.argument(*id),
+            quoted(zone)
+        )
+    });
+    let removals = lost.iter().map(|lost| format!("hayloft remove {} --yes", facts.argument(*lost)));
+    let text = "If this machine replaces one that is lost for good, run the following. The removal shows how to apply the layout.";
+    Some(step(text, assign.into_iter().chain(removals).collect()))
 }
 
 fn zones(roles: &BTreeMap<NodeId, Role>) -> usize {
@@ -167,7 +217,7 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
         (2, 2) => "There are 2 zones. With a third or a witness, any one of them can fail, so invite it first if you can. Otherwise keep 2 \
                    copies: each zone has all data, but while either is down, writes fail and the layout cannot be changed."
             .to_owned(),
-        (_, RECOMMENDED_COPIES..) => format!("There are {zones} zones. Keep {copies} copies, so that any one zone can fail."),
+        (_, RECOMMENDED_COPIES..) => format!("There are {zones} zones. Keep {copies} copies, so that the data survives the loss of any one."),
         _ => format!("Apply the staged roles with {copies} copies. Until there are 3 zones, a zone's failure can stop writes."),
     };
     Some(step(text, apply_commands(facts, roles, copies)))

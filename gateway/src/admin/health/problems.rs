@@ -4,10 +4,12 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks};
+use super::routes::lost_bridges;
 use super::shares::is_needed;
 use crate::http::tls::Renewal;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::ZoneRedundancy;
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,13 +23,15 @@ const RENEW_CERTIFICATE: Duration = Duration::from_hours(14 * 24);
 const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 
 const UNREADABLE_OBJECT: &str = "troubleshooting.md#an-object-cannot-be-read";
-const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
+pub(super) const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-not-join";
 const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
 const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
 const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
 const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
+const LOST_BRIDGE: &str = "disaster-recovery.md#recover-from-the-loss-of-the-only-open-port";
+const DISK_RETIRED: &str = "disaster-recovery.md#retire-a-disk-before-it-fails";
 const CLONED_NODE: &str = "troubleshooting.md#two-copies-of-a-node-are-running";
 const NODE_STATES: &str = "monitoring.md#read-the-status";
 const CLOCKS: &str = "networking.md#clocks";
@@ -72,7 +76,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(
         reports()
             .filter(|(id, _)| stores_data(id))
-            .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts))),
+            .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts, id))),
     );
     all.extend(facts.nodes.iter().filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms)));
     all.extend(match &facts.certificate_renewal {
@@ -95,7 +99,10 @@ fn lost_blocks(count: u64) -> Option<Problem> {
 }
 
 fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static str {
-    if facts.is_site_cut_off() {
+    if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
+        "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
+         reconnect those nodes before you remove it."
+    } else if facts.is_site_cut_off() {
         "No other site can be reached, so check this site's internet connection and any bridge first. Do not remove the node: \
          the other sites may be working. Buckets with offline reads can still be read here. If the other sites are destroyed, \
          see \"Recover from the loss of quorum\" in the manual."
@@ -127,6 +134,9 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
     }
     if let Some(side) = node.split {
         return Some(split(&name, side));
+    }
+    if let Some(problem) = without_bridge(facts, id) {
+        return Some(problem);
     }
     let address = node.address.as_deref().unwrap_or("no address");
     let is_one_way = facts.links_to(id).any(|(_, link)| link.inbound_only && !link.connected);
@@ -173,6 +183,21 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
     Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
 }
 
+/// The problem of a node that is cut off because its bridges are down. A dial error would mislead: the node's
+/// private address leads elsewhere from this site.
+fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
+    let bridges: Vec<String> = lost_bridges(facts, id).into_iter().map(|bridge| facts.name(bridge)).collect();
+    (!bridges.is_empty()).then(|| {
+        problem(
+            LOST_BRIDGE,
+            format!("Storage node {} has no public address, and every bridge to it is down: {}.", facts.name(id), bridges.join(", ")),
+            "It may be intact: do not remove it, and do not force a new cluster. Check this site's internet connection, then bring \
+             a bridge back. If they are lost for good, open a port at another site, and run `hayloft add-peer HOST` with that \
+             address on this node's machine.",
+        )
+    })
+}
+
 fn split(name: &str, side: Split) -> Problem {
     let (what, advice) = match side {
         Split::Forced => (
@@ -191,10 +216,19 @@ fn split(name: &str, side: Split) -> Problem {
     problem(FORCED_LAYOUT, what, advice)
 }
 
-/// A lower capacity moves data away only if there are more nodes than copies.
-fn free_space_advice(facts: &Facts) -> &'static str {
+/// A lower capacity moves data away only if the other nodes can hold every copy, in as many zones as the layout requires.
+fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
     let layout = facts.layout.newest();
-    if layout.roles.len() > layout.parameters.replication_factor {
+    let copies = layout.parameters.replication_factor;
+    let zones = |without: Option<NodeId>| {
+        let roles = layout.roles.iter().filter(|(node, _)| Some(**node) != without);
+        roles.map(|(_, role)| &role.zone).collect::<BTreeSet<_>>().len()
+    };
+    let required = match layout.parameters.zone_redundancy {
+        ZoneRedundancy::AtLeast(required) => required,
+        ZoneRedundancy::Maximum => zones(None).min(copies),
+    };
+    if layout.roles.len() > copies && zones(Some(id)) >= required {
         "Delete data, add a disk or a node, or reduce this node's capacity in the layout."
     } else {
         "Delete data, add a disk to this node, or add a node to its zone."
@@ -237,12 +271,7 @@ fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
         } else if disk.health.starts_with("full") {
             found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
         } else {
-            found.push(problem(
-                DISK_FAILED,
-                format!("{subject} takes no writes ({}).", disk.health),
-                "Check that it is mounted and working. A disk that is mounted again returns by itself; after a repair or a \
-                 replacement, restart the node. Lost blocks are fetched from the other copies.",
-            ));
+            found.push(unwritable_disk(&subject, &disk.health));
         }
     }
     let subject = format!("The metadata disk on {name}");
@@ -260,6 +289,31 @@ fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
         ));
     }
     found
+}
+
+/// Nodes of every release report a disk's health only as text, in the form `STATE: CAUSE`.
+fn unwritable_disk(subject: &str, health: &str) -> Problem {
+    const REPAIR: &str =
+        "Repair or replace it, then restart the node. Lost blocks are fetched from the other copies.";
+    let (state, cause) = health.split_once(": ").unwrap_or((health, health));
+    if cause == "configured" {
+        let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
+        return problem(DISK_RETIRED, format!("{subject} is configured as read-only."), advice);
+    }
+    let (what, advice) = if cause.contains("mounted") {
+        (
+            "is not mounted, or was emptied",
+            "Mount it: it returns without a restart. If it is lost, replace it.",
+        )
+    } else if state == "hanging" {
+        ("does not respond", "Check its cable and the kernel's log. It returns by itself when it responds.")
+    } else if state.starts_with("read-only") {
+        ("is read-only", REPAIR)
+    } else {
+        ("has failed", REPAIR)
+    };
+    let stop = if cause.ends_with(['.', '?']) { "" } else { "." };
+    problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{stop}"))
 }
 
 /// Says so if a disk is full or nearly full. A total of 0 is an unknown size.
@@ -314,5 +368,39 @@ mod tests {
         assert!(low_space(gib / 30, gib).is_some_and(|text| text.starts_with("is nearly full: ")));
         assert_eq!(low_space(gib / 10, gib), None);
         assert_eq!(low_space(20 * gib, 20_000 * gib), None);
+    }
+
+    #[test]
+    fn the_advice_for_a_disk_depends_on_the_cause() {
+        let failed = "failed, offline until it is mounted again or the node is restarted";
+        for (health, what, needs_restart) in [
+            (
+                format!("{failed}: its file is missing; is it mounted?"),
+                "is not mounted, or was emptied",
+                false,
+            ),
+            (format!("{failed}: 5 consecutive read errors"), "has failed", true),
+            ("read-only until the node is restarted: a sync failed".into(), "is read-only", true),
+            ("read-only: configured".into(), "is configured as read-only", false),
+            ("hanging: I/O requests are not completing".into(), "does not respond", false),
+        ] {
+            let found = unwritable_disk("Disk", &health);
+            assert_eq!(found.what, format!("Disk {what}."));
+            assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
+        }
+    }
+
+    #[test]
+    fn a_lower_capacity_is_advised_only_if_data_can_move() {
+        use super::super::tests::cluster;
+        assert!(!free_space_advice(&cluster(&[0, 1, 2], 3), NodeId([0; 32])).contains("reduce"));
+        for (zones, node, can_move) in
+            [([0, 1, 2, 3], 0, true), ([0, 1, 2, 2], 2, true), ([0, 1, 2, 2], 0, false)]
+        {
+            assert_eq!(
+                free_space_advice(&cluster(&zones, 3), NodeId([node; 32])).contains("reduce"),
+                can_move
+            );
+        }
     }
 }

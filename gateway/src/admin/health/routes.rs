@@ -1,8 +1,9 @@
 //! Who reaches whom through a bridge, and which bridges have no alternative.
 
 use super::facts::Facts;
+use super::registrar::AddressScope;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::BridgedRoute;
+use hayloft_proto::admin::{BridgedRoute, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A caller and the node that it calls. The caller `None` is this gateway.
@@ -80,10 +81,37 @@ pub(super) fn list_ends(facts: &Facts, pairs: &[Pair]) -> String {
     format!("{} and {last}", names.join(", "))
 }
 
-/// A zone whose failure would stop all requests, and what only it has.
-pub(crate) fn indispensable_zone(facts: &Facts) -> Option<(&str, &'static str)> {
-    let gateway = facts.sole_gateway_zone().map(|zone| (zone, "gateway"));
-    gateway.or_else(|| Some((zone_with_sole_bridge(facts)?, "bridge")))
+fn has_public_address(facts: &Facts, id: NodeId) -> bool {
+    facts.nodes.get(&id).and_then(|node| AddressScope::of(node.address.as_deref()?))
+        == Some(AddressScope::Public)
+}
+
+/// Whether other zones dial a node directly. Without such connections, as while it is down, its address decides.
+pub(crate) fn has_open_port(facts: &Facts, id: NodeId) -> bool {
+    let links =
+        || facts.links_to(id).filter(|(from, link)| link.connected && facts.zone(*from) != facts.zone(id));
+    if links().next().is_some() {
+        return links().any(|(_, link)| link.via.is_none());
+    }
+    let is_one_network = !facts.nodes.keys().any(|other| has_public_address(facts, *other));
+    facts.nodes.get(&id).is_some_and(|node| !node.removed && node.address.is_some())
+        && (is_one_network || has_public_address(facts, id))
+}
+
+/// The bridges whose loss explains why `id` is not reached: it has no public address, and all nodes that have one are down.
+///
+/// A node without a role does not count, because `id` may not have heard of it.
+pub(super) fn lost_bridges(facts: &Facts, id: NodeId) -> Vec<NodeId> {
+    let established = facts.nodes.iter().filter(|(other, node)| node.bridge_only || facts.is_member(**other));
+    let bridges: Vec<NodeId> =
+        established.map(|(other, _)| *other).filter(|other| has_public_address(facts, *other)).collect();
+    let are_down = bridges.iter().chain([&id]).all(|node| facts.state(*node) == NodeState::Down);
+    if are_down && !has_public_address(facts, id) { bridges } else { Vec::new() }
+}
+
+/// A zone whose failure would stop all requests, because it has every gateway or every bridge.
+pub(super) fn indispensable_zone(facts: &Facts) -> Option<&str> {
+    facts.sole_gateway_zone().or_else(|| zone_with_sole_bridge(facts))
 }
 
 /// A zone whose failure would also separate nodes of the layout in other zones, because it holds all their bridges.

@@ -88,7 +88,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         unavailable: Vec::new(),
         encryption: EncryptionFacts::default(),
         feeds: None,
-        gateway_machines: Vec::new(),
+        gateway_machines: BTreeMap::new(),
         has_recovery_key: false,
     }
 }
@@ -370,8 +370,11 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
     for n in 0..3 {
         node(&mut facts, n).machine = Some(format!("m{n}"));
     }
-    for (machines, spare_zones) in [(&["m0"][..], 0), (&["m0", "m2"], 1), (&["m0", "laptop"], 1)] {
-        facts.gateway_machines = machines.iter().map(ToString::to_string).collect();
+    for (machines, spare_zones) in
+        [(&["m0"][..], 0), (&["m0", "m2"], 1), (&["m0", "laptop"], 1), (&["m0", "z0"], 0)]
+    {
+        // Each machine has joined with its name as its zone.
+        facts.gateway_machines = machines.iter().map(|&name| (name.to_owned(), name.to_owned())).collect();
         let health = assess(&facts);
         assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, spare_zones));
         assert_eq!(health.warnings.iter().any(|text| text.contains("only gateway")), spare_zones == 0);

@@ -1,9 +1,10 @@
 //! Risks that may be intended, and trouble with targets or with nodes that hold no data. None makes the cluster degraded.
 
 use super::capacity::size_of_disks;
+use super::encryption;
 use super::facts::Facts;
 use super::feeds::feed_problems;
-use super::problems::connection;
+use super::problems::{NODE_DOWN, Problem, connection};
 use super::routes::{list_ends, sole_bridges};
 use super::shares::is_needed;
 use super::spool::{nearly_full_spool, witness_status};
@@ -17,12 +18,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A smaller capacity is probably a number without its unit.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 
-pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<String> {
+/// Each warning, after the section of the manual that covers it.
+pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
+    let under = |manual: &'static str| move |text: String| (manual, text);
+    let of_problem = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
-    let mut all = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
-    all.extend(shared_zone(newest));
-    let spool = witness_status(facts).as_ref().and_then(nearly_full_spool);
-    all.extend(spool.map(|problem| format!("{} {}", problem.what, problem.advice)));
+    let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(under("encryption.md")).collect();
+    let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
+    all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(under("layout.md")));
+    all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(of_problem));
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             // The next steps say to start a machine that has just joined.
@@ -31,34 +35,38 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
                 continue;
             }
             let cause = facts.failed_links_to(*id).first().map(|link| format!(" ({})", link.error));
-            all.push(down_without_role(facts, *id, &cause.unwrap_or_default()));
+            all.push((NODE_DOWN, down_without_role(facts, *id, &cause.unwrap_or_default())));
         } else if let Some(problem) = connection(facts, *id, *state) {
-            all.push(format!("{} {}", problem.what, problem.advice));
+            all.push(of_problem(problem));
         }
     }
     all.extend(sole_bridges(facts).iter().map(|(bridge, pairs)| {
-        format!(
+        let text = format!(
             "{} is a single point of failure: it is the only bridge between {}. Forward the RPC port of a second machine and \
              set its rpc_public_addr, or add a bridge with `hayloft invite NAME --bridge`.",
             facts.name(*bridge),
             list_ends(facts, pairs)
-        )
+        );
+        ("installation.md#open-a-second-port", text)
     }));
     all.extend(facts.sole_gateway_zone().map(|zone| {
-        format!(
+        let text = format!(
             "Zone {zone} is a single point of failure: it has the only gateway, so its failure stops S3 and all alerts. Add one \
              in another zone with `hayloft invite NAME --gateway`."
-        )
+        );
+        ("installation.md#add-a-gateway", text)
     }));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
-    all.extend(feeds.iter().map(|problem| format!("{} {}", problem.what, problem.advice)));
+    all.extend(feeds.into_iter().map(of_problem));
     all.extend(facts.has_recovery_key.then(|| {
-        "The recovery key is still on this gateway's machine, and would be lost with it. Save it elsewhere with `hayloft recovery-key \
-         export`, then delete it here with `hayloft recovery-key remove`."
-            .to_owned()
+        let text = "The recovery key is still on this gateway's machine, and would be lost with it. Save it elsewhere with `hayloft recovery-key \
+         export`, then delete it here with `hayloft recovery-key remove`.";
+        ("containers.md#save-the-recovery-key", text.to_owned())
     }));
-    all.extend(upgrade_warning(facts));
-    all.extend(facts.is_converting.then(|| conversion_warning(facts)));
+    all.extend(upgrade_warning(facts).map(under("upgrading.md#rolling-upgrade")));
+    all.extend(
+        facts.is_converting.then(|| ("installation.md#convert-to-a-roster", conversion_warning(facts))),
+    );
     all
 }
 

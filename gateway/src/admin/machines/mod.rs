@@ -264,23 +264,37 @@ impl Admin {
         let (known, keys) = (self.trust().roster(), self.trust().key_state());
         let new =
             imported.entries().filter(|entry| !known.as_ref().is_some_and(|known| known.contains(entry)));
+        // A machine has a key for each of its daemons, but is named once.
+        let owners = |keys: Vec<NodeId>| {
+            let owner = |key: NodeId| {
+                let member = known.as_ref().and_then(|known| known.member(key)).or(imported.member(key));
+                let invited = known.as_ref().and_then(|known| known.invitation(key));
+                match (member, invited) {
+                    (Some(member), _) => format!("the machine \"{}\"", member.name),
+                    (None, Some(invited)) => {
+                        format!("the invitation for \"{}\"", invited.invitation.grant.name)
+                    }
+                    (None, None) => self.name_of(key),
+                }
+            };
+            let names: BTreeSet<String> = keys.into_iter().map(owner).collect();
+            Vec::from_iter(names).join(" and ")
+        };
         let describe = |statement| match statement {
             Statement::Add(grant, _) => Some(format!("add the machine \"{}\"", grant.name)),
             Statement::Invite(invitation) => {
                 let gateway = if invitation.grant.gateway { " with a gateway" } else { "" };
                 Some(format!("invite the machine \"{}\"{gateway}", invitation.grant.name))
             }
-            Statement::Remove { keys: revoked, .. } => Some(format!(
-                "revoke {}",
-                revoked.iter().map(|key| self.name_of(*key)).collect::<Vec<_>>().join(" and ")
-            )),
+            Statement::Remove { keys: revoked, .. } => {
+                Some(format!("revoke {}", owners(revoked.into_iter().collect())))
+            }
             Statement::RetireSecret => Some("retire rpc_secret".to_owned()),
             Statement::NewKey(new) => Some(describe_new_key(keys, new.state)),
-            Statement::ShareKey { shares, .. } => {
-                let gateways: Vec<String> =
-                    shares.iter().map(|(gateway, _)| self.name_of(*gateway)).collect();
-                Some(format!("give the key to {}", gateways.join(" and ")))
-            }
+            Statement::ShareKey { shares, .. } => Some(format!(
+                "give the key to {}",
+                owners(shares.iter().map(|(gateway, _)| *gateway).collect())
+            )),
             Statement::RetireKeys { .. } => Some("retire the earlier key generations".to_owned()),
             Statement::Admit { .. } => None,
         };

@@ -1,0 +1,51 @@
+//! `hayloft add-peer`: gives this machine's daemons another address to dial.
+//!
+//! It needs no credentials, because an address grants nothing: the daemons accept only members of their cluster.
+
+use super::config;
+use super::files::{self, Files};
+use super::machine::Machine;
+use super::network::DEFAULT_RPC_PORT;
+use super::options::AddPeerOptions;
+use super::outcome::Outcome;
+use super::paths::{Kind, Paths};
+use super::services::{self, Started};
+use anyhow::Context as _;
+
+pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
+    let paths = Paths::new(&options.prefix)?;
+    let mut files = Files::lock(&paths)?;
+    let machine = Machine::read(paths)?;
+    let roster = machine.roster.as_ref().filter(|_| !machine.daemons().is_empty());
+    let roster =
+        roster.context("this machine is not a member of a cluster: check --prefix, or run `hayloft join`")?;
+    let (peer, mut outcome) = (options.peer.with_default_port(DEFAULT_RPC_PORT), Outcome::default());
+    outcome.identify(roster, machine.node.id(), machine.gateway.id());
+    for (kind, key, known) in [
+        (
+            Kind::Storage,
+            "bootstrap_peers",
+            machine.node.config.as_ref().map(|config| &config.bootstrap_peers),
+        ),
+        (Kind::Gateway, "storage_peers", machine.gateway.config.as_ref().map(|config| &config.storage_peers)),
+    ] {
+        let Some(known) = known else { continue };
+        // An entry with an ID would refuse a new node at the same address.
+        if !known.iter().any(|known| known.addr == peer && known.id.is_none()) {
+            let file = machine.paths.config(kind);
+            let text = files::read_text(&file)?.unwrap_or_default();
+            let edited = config::with_item(&text, key, &peer)
+                .with_context(|| format!("cannot edit {}: add {peer} to `{key}` yourself", file.display()))?;
+            files.edit(&file, edited.as_bytes())?;
+            outcome.changes.extend(files.commit());
+        }
+        // Also without an edit, since an earlier run may have been interrupted before the restart.
+        let line = match services::restart(&machine.paths, kind, &mut outcome).await? {
+            Started::Yes => format!("Restarted hayloft-{}, which now dials {peer}.", kind.name()),
+            Started::LeftToUser => format!("Restart hayloft-{}, so that it dials {peer}.", kind.name()),
+        };
+        outcome.say(line);
+    }
+    outcome.next("On a gateway's machine, check that this one is up:", &["hayloft status".into()]);
+    Ok(outcome)
+}
