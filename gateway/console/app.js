@@ -36,7 +36,10 @@ const RETRY_DELAY = 5000;
 
 const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 const main = h("main", { id: "main", tabindex: "-1" });
-const nav = h("nav", { "aria-label": "Pages" });
+const nav = h("nav", { id: "pages", "aria-label": "Pages", onclick: () => setMenu(false) });
+/** Shows the navigation on a narrow screen. */
+const menu = iconButton("menu", "Menu", () => setMenu(menu.ariaExpanded !== "true"), "quiet menu-toggle");
+menu.setAttribute("aria-controls", nav.id);
 /** @type {Session | undefined} */
 let session;
 /** @type {void | (() => void)} */
@@ -46,7 +49,20 @@ let stopHealth;
 /** Counts navigations, so that a slow page does not replace a later one. */
 let navigation = 0;
 
+/** @param {boolean} isOpen */
+function setMenu(isOpen) {
+  menu.ariaExpanded = String(isOpen);
+}
+
+/** @param {KeyboardEvent} event */
+function closeMenuOnEscape({ key }) {
+  if (key !== "Escape" || menu.ariaExpanded !== "true") return;
+  setMenu(false);
+  menu.focus();
+}
+
 function leavePage() {
+  setMenu(false);
   navigation += 1;
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
   stopPage?.();
@@ -81,9 +97,10 @@ function showShell(user) {
   });
   const sidebar = h(
     "header",
-    { class: "sidebar" },
+    { class: "sidebar", onkeydown: closeMenuOnEscape },
     skip,
     h("a", { class: "brand", href: "#/" }, logo(), "Hayloft"),
+    menu,
     nav,
     account,
   );

@@ -2,7 +2,7 @@
 
 import { act, read } from "./api.js";
 import { count } from "./format.js";
-import { isSameDocument, retentionDays } from "./rules.js";
+import { isSameDocument, retentionDays, unfilteredExpirations } from "./rules.js";
 import { confirmSave, say } from "./ui.js";
 
 /**
@@ -62,12 +62,34 @@ export class Bucket {
    * @param {unknown} document `null` deletes it
    */
   async put(name, document) {
-    if (name === "lifecycle") await this.#confirmRetention(retentionDays(document));
+    if (name === "lifecycle") {
+      await this.#confirmExpiringAll(document);
+      await this.#confirmRetention(retentionDays(document));
+    }
     const current = await read("GetBucketInfo", { id: this.info.id });
     if (!isSameDocument(current.settings?.[name], this.settings[name])) {
       throw new Error("Not saved, because this setting was changed elsewhere. Reload the page to see that change.");
     }
     await this.update({ settings: { [name]: document } });
+  }
+
+  /**
+   * An empty filter is easy to overlook, and a rule applies as soon as it is saved.
+   * @param {unknown} lifecycle
+   */
+  async #confirmExpiringAll(lifecycle) {
+    const before = unfilteredExpirations(this.settings.lifecycle);
+    if (unfilteredExpirations(lifecycle).every((when) => before.includes(when))) return;
+    const outcome =
+      this.settings.versioning?.Status === "Enabled"
+        ? "They can be restored while their noncurrent versions are kept."
+        : "This is permanent, because versioning is not enabled.";
+    await confirmSave({
+      title: `Expire all objects of ${this.name}?`,
+      text: `A rule has no filter. Objects that are already old enough are deleted now. ${outcome}`,
+      action: "Expire objects",
+      kind: "danger",
+    });
   }
 
   /** @param {number} days */

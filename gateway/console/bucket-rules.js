@@ -3,7 +3,7 @@
 import { editDocument } from "./bucket-documents.js";
 import { h } from "./dom.js";
 import * as rules from "./rules.js";
-import { ask, badge, button, card, confirmSave, empty, iconButton, input, manualLink, say, table } from "./ui.js";
+import { ask, badge, button, card, empty, iconButton, input, manualLink, say, table } from "./ui.js";
 
 /** @typedef {import("./bucket-model.js").Bucket} Bucket */
 /** @typedef {import("./ui.js").Content} Content */
@@ -24,7 +24,6 @@ import { ask, badge, button, card, confirmSave, empty, iconButton, input, manual
  * @property {(rule: Rule) => Values} toValues
  * @property {(values: Values) => Rule} fromValues
  * @property {(rule: Rule) => unknown} normalize
- * @property {(bucket: Bucket, rule: Rule) => Promise<void>} [confirm] asks before a dangerous rule is saved
  */
 
 /**
@@ -55,9 +54,7 @@ function rulesCard(bucket, kind, all) {
   /** @type {(title: string, values: Values, act: (rule: Rule) => unknown) => void} */
   const form = (title, values, act) => {
     const dialog = ask({ title, fields: kind.fields(values), action: "Save rule" }, async (entered) => {
-      const rule = kind.fromValues(entered);
-      await kind.confirm?.(bucket, rule);
-      await act(rule);
+      await act(kind.fromValues(entered));
     });
     dialog.classList.add("wide");
   };
@@ -120,26 +117,6 @@ function fieldsWith(values) {
  */
 function group(legend, ...fields) {
   return h("fieldset", { class: "rule-group" }, h("legend", {}, legend), h("div", { class: "rule-fields" }, fields));
-}
-
-/**
- * An empty filter is easy to overlook, and a rule applies as soon as it is saved.
- * @param {Bucket} bucket
- * @param {import("./rules.js").LifecycleRule} rule
- */
-async function confirmExpiringAll(bucket, { Status, Prefix, Filter = {}, Expiration }) {
-  const hasFilter = Prefix || Object.values(Filter).some(Boolean);
-  if (Status !== "Enabled" || hasFilter || !(Expiration?.Days || Expiration?.Date)) return;
-  const outcome =
-    bucket.settings.versioning?.Status === "Enabled"
-      ? "They can be restored while their noncurrent versions are kept."
-      : "This is permanent, because versioning is not enabled.";
-  await confirmSave({
-    title: `Expire all objects of ${bucket.name}?`,
-    text: `The rule has no filter. Objects that are already old enough are deleted now. ${outcome}`,
-    action: "Expire objects",
-    kind: "danger",
-  });
 }
 
 /**
@@ -209,7 +186,6 @@ export function lifecycleTab(bucket) {
     ],
     defaults: { enabled: "on" },
     fields: (values) => lifecycleFields(values, Boolean(bucket.info.hasCoding)),
-    confirm: confirmExpiringAll,
     toValues: rules.lifecycleValues,
     fromValues: rules.lifecycleRule,
     normalize: rules.normalizeLifecycle,

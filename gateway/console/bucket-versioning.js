@@ -206,7 +206,14 @@ function snapshotsCard(bucket) {
       hint: "0 ends the schedule.",
       required: true,
     },
-    { name: "keep", label: "Snapshots to keep", type: "number", value: String(schedule?.Keep ?? 30), required: true },
+    {
+      name: "keep",
+      label: "Snapshots to keep",
+      type: "number",
+      value: String(schedule?.Keep ?? 30),
+      hint: "Older scheduled snapshots are dropped for good, including those that exist now.",
+      required: true,
+    },
   ];
   const plan = () =>
     ask({ title: "Snapshot schedule", fields: scheduleFields, action: "Save" }, async ({ hours, keep }) => {

@@ -1,11 +1,11 @@
-// The page "Nodes": the machines, every storage node with its disks, by zone, the bridges and the gateways.
+// The page "Nodes": every machine once, with its storage node, disks and gateway.
 
 import { act, mayCall, read } from "./api.js";
 import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { readHealth } from "./health.js";
 import { addMachine } from "./machine-add.js";
-import { machinesCard, nextSteps } from "./machines.js";
+import { conversionNotice, kindOf, nextSteps, otherMachinesCard, removalButton } from "./machines.js";
 import { gatewayName, gatewayState, lastSeen, nameList, routeText, stateLabel, zonesOf } from "./nodes.js";
 import { layoutProgress } from "./progress.js";
 import {
@@ -33,6 +33,9 @@ import {
  * @property {import("./app.js").Session} session
  * @property {Api.ClusterStatus} status
  * @property {Api.ClusterHealth} health
+ * @property {Api.RosterInfo | null} roster
+ * @property {Api.GatewayStatus[]} gateways
+ * @property {() => Promise<unknown>} changed redraws the page
  */
 
 /** @param {...import("./ui.js").Content} items */
@@ -116,6 +119,41 @@ function diskRow(name, { available, total, trouble }) {
 }
 
 /**
+ * How much of its capacity in the layout a node uses. Its file systems may be much larger.
+ * @param {NamedNode} node
+ */
+function capacityRow({ name, role, usedBytes: used }) {
+  if (!role?.capacity || typeof used !== "number") return null;
+  const { capacity, witness } = role;
+  const label = witness ? "Spool" : "Capacity";
+  return h(
+    "li",
+    { class: "capacity" },
+    h("strong", {}, label),
+    h(
+      "span",
+      { class: used > capacity && "bad" },
+      `${size(used)} of ${size(capacity)} used (${Math.round((100 * used) / capacity)}%)`,
+    ),
+    meter(used, capacity, `${label} used on ${name}`),
+  );
+}
+
+/**
+ * What a machine runs, and the state of its gateway.
+ * @param {Api.Machine} machine
+ * @param {Api.GatewayStatus[]} gateways
+ */
+function machineLine({ node, gateway, bridgeOnly, witness }, gateways) {
+  const announced = gateways.find(({ id }) => id === gateway);
+  // The list is empty only if it could not be read. A gateway that has been down for an hour is not in it.
+  const state = announced?.isUp
+    ? ` · gateway up, version ${announced.version}`
+    : gateway && gateways.length > 0 && h("span", { class: "bad" }, " · gateway down");
+  return h("small", {}, kindOf({ node, gateway, bridgeOnly, witness }), state);
+}
+
+/**
  * The disks of a node that is up, or why it is not.
  * @param {NamedNode} node
  * @param {Api.ClusterHealth} health
@@ -148,6 +186,7 @@ function nodeDetail(node, health) {
   return h(
     "ul",
     { class: "plain disks" },
+    capacityRow(node),
     disks.map((disk) => diskRow(disk.path, disk)),
     metadata && diskRow("Metadata", metadata),
   );
@@ -155,10 +194,11 @@ function nodeDetail(node, health) {
 
 /**
  * @param {NamedNode} node
- * @param {import("./app.js").Session} session
+ * @param {Api.Machine | undefined} machine
+ * @param {View} view
  */
-function nodeActions(node, session) {
-  const { name, state, role, stagedRole } = node;
+function nodeActions(node, machine, view) {
+  const { id, name, state, role, stagedRole, bridgeOnly } = node;
   const snapshot = button("Snapshot metadata", () => snapshotMetadata(node), "small", {
     "aria-label": `Snapshot metadata of ${name}`,
   });
@@ -168,8 +208,9 @@ function nodeActions(node, session) {
   return h(
     "div",
     { class: "row" },
-    state.isUp && mayCall(session, "CreateMetadataSnapshot") && snapshot,
-    mayCall(session, "UpdateClusterLayout") && change,
+    !bridgeOnly && state.isUp && mayCall(view.session, "CreateMetadataSnapshot") && snapshot,
+    !bridgeOnly && mayCall(view.session, "UpdateClusterLayout") && change,
+    machine && !machine.removed && removalButton("Remove", `Remove ${name}`, id, view),
   );
 }
 
@@ -177,7 +218,10 @@ function nodeActions(node, session) {
  * @param {NamedNode} node
  * @param {View} view
  */
-function nodeRow(node, { session, status, health }) {
+function nodeRow(node, view) {
+  const { status, health, roster, gateways } = view;
+  const machine = roster?.machines.find((known) => known.node === node.id);
+  const hasBar = node.state.isUp && Boolean(capacityRow(node));
   const { id, name, state, role, stagedRole, resyncQueueLen: queue } = node;
   const { routes = [] } = status;
   const bridged = routes.filter(({ via }) => via === id).map(({ to }) => to);
@@ -194,15 +238,17 @@ function nodeRow(node, { session, status, health }) {
         { class: "row" },
         h("h3", {}, name),
         stateLabel(state),
+        machine?.gateway && machine.gateway === roster?.gatewayId && badge("This machine"),
         role?.witness && badge("Witness"),
         role?.tags.map((tag) => badge(tag)),
       ),
+      machine && machineLine(machine, gateways),
       h("small", {}, h("code", { title: id }, id.slice(0, 16))),
       line(node.addr, node.garageVersion && `version ${node.garageVersion}`),
       line(
-        role?.capacity && `${role.witness ? "Spool" : "Capacity"} ${size(role.capacity)}`,
+        !hasBar && role?.capacity && `${role.witness ? "Spool" : "Capacity"} ${size(role.capacity)}`,
         stagedRole?.capacity && `${size(stagedRole.capacity)} staged in ${stagedRole.zone}`,
-        !node.bridgeOnly && typeof node.usedBytes === "number" && `${size(node.usedBytes)} used`,
+        !hasBar && !node.bridgeOnly && typeof node.usedBytes === "number" && `${size(node.usedBytes)} used`,
         queue && `${count(queue, "block")} to fetch`,
       ),
       shares &&
@@ -216,7 +262,7 @@ function nodeRow(node, { session, status, health }) {
         line(routeText(id, status), bridged.length && `Bridge to ${nameList(status.nodes, bridged)}`),
     ),
     nodeDetail(node, health),
-    !node.bridgeOnly && nodeActions(node, session),
+    nodeActions(node, machine, view),
   );
 }
 
@@ -242,9 +288,14 @@ function nodeCards(view) {
   return [...cards, bridges.length > 0 && card("Bridges", { text }, rows(bridges))];
 }
 
-/** @param {Api.GatewayStatus[]} gateways */
-function gatewaysCard(gateways) {
-  const rows = gateways.map((gateway) => [
+/**
+ * The gateways that belong to no machine of the roster.
+ * @param {View} view
+ */
+function gatewaysCard({ gateways, roster }) {
+  const others = gateways.filter(({ id }) => !roster?.machines.some(({ gateway }) => gateway === id));
+  if (!others.length) return null;
+  const rows = others.map((gateway) => [
     h("span", { class: "row" }, h("strong", {}, gatewayName(gateway)), gateway.isSelf && badge("This gateway")),
     [stateLabel(gatewayState(gateway)), !gateway.isUp && h("small", {}, lastSeen(gateway))],
     gateway.zone ?? "–",
@@ -263,27 +314,27 @@ export async function showCluster(place, session) {
   const actions = h("div", { class: "row" });
   /** @returns {Promise<void>} */
   const draw = async () => {
-    const [status, health, progress, gateways, roster] = await Promise.all([
+    const [status, health, progress, topology, roster] = await Promise.all([
       read("GetClusterStatus"),
       readHealth(),
       // This fails while no node is reachable, when the rest of the page matters most.
       read("GetClusterLayoutHistory").then(layoutProgress, (error) =>
         card("Layout", { text: `Not available: ${error.message}` }),
       ),
-      read("GetClusterTopology").then(
-        (topology) => gatewaysCard(topology.gateways),
-        (error) => card("Gateways", { text: `Not available: ${error.message}` }),
-      ),
+      read("GetClusterTopology").catch((/** @type {Error} */ error) => error),
       mayCall(session, "GetRoster") ? read("GetRoster") : null,
     ]);
+    const gateways = topology instanceof Error ? [] : topology.gateways;
+    const view = { session, status, health, gateways, roster: roster?.roster ? roster : null, changed: draw };
     update(
       content,
-      warningList(health.warnings ?? []),
+      warningList(health.warnings ?? [], health.warningManual),
       nextSteps(session, status),
       progress,
-      roster?.roster ? machinesCard(session, roster, draw) : null,
-      nodeCards({ session, status, health }),
-      gateways,
+      view.roster && !view.roster.secretRetired && conversionNotice(view.roster),
+      nodeCards(view),
+      otherMachinesCard(view),
+      topology instanceof Error ? card("Gateways", { text: `Not available: ${topology.message}` }) : gatewaysCard(view),
     );
     const add = roster?.secretRetired
       ? button("Add a machine", () => addMachine(session, draw), "main", { icon: "plus" })

@@ -35,7 +35,7 @@ const SUBJECTS = [
   [/^(granted|revoked) |^\w+ the access key/, "key"],
   [/^\w+ the admin token/, "token"],
   [/the bucket/, "bucket"],
-  [/machine|invit|roster/, "node"],
+  [/machine|invit|roster|signed change/, "node"],
   [/layout/, "layout"],
   [/node/, "node"],
 ];

@@ -3,7 +3,7 @@
 import { read, Refused } from "./api.js";
 import { h, update } from "./dom.js";
 import { icon } from "./icons.js";
-import { manualLink, poll } from "./ui.js";
+import { manualLink, poll, withCode } from "./ui.js";
 
 const INTERVAL = 10_000;
 /** @type {Record<Api.HealthStatus, {tone: import("./ui.js").Tone, title: string}>} */
@@ -50,7 +50,7 @@ function showBanner(tone, title, text, ...links) {
       "div",
       { class: `banner ${tone}` },
       icon(tone),
-      h("span", {}, h("strong", {}, `${title}. `), text),
+      h("span", {}, h("strong", {}, `${title}. `), withCode(text)),
       h("div", { class: "row" }, links),
     ),
   );

@@ -34,6 +34,7 @@ const PATHS = {
   info: `${RING}M12 11v5M12 8h.01`,
   check: "M5 12.5l5 5 9-11",
   close: "M6 6l12 12M18 6 6 18",
+  menu: "M4 6h16M4 12h16M4 18h16",
   plus: "M12 5v14M5 12h14",
   left: "M15 5l-7 7 7 7",
   right: "M9 5l7 7-7 7",

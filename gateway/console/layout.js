@@ -222,10 +222,15 @@ async function revert() {
   location.hash = "#/cluster";
 }
 
-/** @param {number} version */
-function confirmApply(version) {
-  const text = "Data starts moving at once. Reads and writes continue.";
-  ask({ title: `Apply layout version ${version}?`, text, action: "Apply" }, async () => {
+/**
+ * @param {number} version
+ * @param {string[]} warnings they say what the layout can lose
+ */
+function confirmApply(version, warnings) {
+  const effect = h("p", {}, "Data starts moving at once. Reads and writes continue.");
+  const text = h("div", { class: "stack" }, warningList(warnings), effect);
+  const kind = warnings.length ? "danger" : "main";
+  ask({ title: `Apply layout version ${version}?`, text, action: "Apply", kind }, async () => {
     await act("ApplyClusterLayout", { version });
     say(`Layout version ${version} applied.`);
     location.hash = "#/cluster";
@@ -282,7 +287,7 @@ export async function showLayout(place, _session, _path, query) {
         h(
           "div",
           { class: "row" },
-          button("Apply", () => confirmApply(version), "main"),
+          button("Apply", () => confirmApply(version, warnings), "main"),
           button("Revert", revert),
         ),
       ),

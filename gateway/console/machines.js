@@ -3,7 +3,7 @@
 import { act, mayCall } from "./api.js";
 import { h } from "./dom.js";
 import { count, moment, shellWord } from "./format.js";
-import { REMOVED, stateLabel } from "./nodes.js";
+import { lastSeen, REMOVED, stateLabel } from "./nodes.js";
 import { ask, badge, button, card, copyable, manualLink, notice, say, show, table, withCode } from "./ui.js";
 
 /** @typedef {import("./app.js").Session} Session */
@@ -116,14 +116,14 @@ async function confirmRemoval(key, changed) {
 }
 
 /** @param {{node: unknown, gateway: unknown, bridgeOnly: boolean, witness?: boolean}} parts */
-function kindOf({ node, gateway, bridgeOnly, witness }) {
+export function kindOf({ node, gateway, bridgeOnly, witness }) {
   if (!node) return "Gateway";
   const kind = bridgeOnly ? "Bridge" : witness ? "Witness" : "Storage";
   return gateway ? `${kind} and gateway` : kind;
 }
 
 /** @param {Api.RosterInfo} roster */
-function conversionNotice({ usingSecret }) {
+export function conversionNotice({ usingSecret }) {
   const names = usingSecret.map(({ hostname, isGateway }) => `${hostname} (${isGateway ? "gateway" : "node"})`);
   return notice(
     "warn",
@@ -134,24 +134,37 @@ function conversionNotice({ usingSecret }) {
 }
 
 /**
- * @param {Session} session
- * @param {Api.RosterInfo} roster
- * @param {() => Promise<unknown>} changed
+ * @param {string} text
+ * @param {string} label
+ * @param {string} key of the machine or invitation
+ * @param {import("./cluster.js").View} view
  */
-export function machinesCard(session, roster, changed) {
-  const mayRemove = mayCall(session, "RemoveMachine");
+export function removalButton(text, label, key, { session, changed }) {
   // `data-key` makes `update` replace a button whose label stays while its invitation changes.
-  /** @type {(text: string, label: string, key: string) => HTMLElement | false} */
-  const removal = (text, label, key) =>
-    mayRemove && button(text, () => confirmRemoval(key, changed), "small", { "aria-label": label, "data-key": key });
-  const machines = roster.machines.map((machine) => {
+  const attributes = { "aria-label": label, "data-key": key };
+  return mayCall(session, "RemoveMachine") && button(text, () => confirmRemoval(key, changed), "small", attributes);
+}
+
+/**
+ * The invitations, and the machines that have no row among the storage nodes.
+ * @param {import("./cluster.js").View} view
+ */
+export function otherMachinesCard(view) {
+  const { roster, status, gateways } = view;
+  if (!roster) return null;
+  const others = roster.machines.filter(({ node }) => !status.nodes.some(({ id }) => id === node));
+  const machines = others.map((machine) => {
     const { name, zone, node, gateway, bridgeOnly, witness, removed, isUp } = machine;
+    const announced = gateways.find(({ id }) => id === gateway);
     return [
       h("span", { class: "row" }, h("strong", {}, name), gateway === roster.gatewayId && badge("This machine")),
-      stateLabel(removed ? REMOVED : isUp ? { tone: "good", text: "Up" } : { tone: "bad", text: "Down" }),
+      [
+        stateLabel(removed ? REMOVED : isUp ? { tone: "good", text: "Up" } : { tone: "bad", text: "Down" }),
+        announced && h("small", {}, announced.isUp ? `Version ${announced.version}` : lastSeen(announced)),
+      ],
       zone,
       kindOf({ node, gateway, bridgeOnly, witness }),
-      !removed && removal("Remove", `Remove ${name}`, node ?? gateway ?? name),
+      !removed && removalButton("Remove", `Remove ${name}`, node ?? gateway ?? name, view),
     ];
   });
   const invitations = roster.invitations.map(({ id, name, zone, gateway, bridgeOnly, witness, expires, expired }) => [
@@ -161,12 +174,15 @@ export function machinesCard(session, roster, changed) {
       : [stateLabel({ tone: "info", text: "Invited" }), h("small", {}, "Expires ", moment(expires))],
     zone,
     kindOf({ node: true, gateway, bridgeOnly, witness }),
-    removal("Cancel", `Cancel the invitation for ${name}`, id),
+    removalButton("Cancel", `Cancel the invitation for ${name}`, id, view),
   ]);
-  return card(
-    "Machines",
-    { text: "The members of the cluster, and the open invitations." },
-    !roster.secretRetired && conversionNotice(roster),
-    table("Machines", ["Machine", "State", "Zone", "Kind", ""], [...machines, ...invitations]),
+  const rows = [...machines, ...invitations];
+  return (
+    rows.length > 0 &&
+    card(
+      "Other machines",
+      { text: "Machines without a storage node, and open invitations." },
+      table("Other machines", ["Machine", "State", "Zone", "Kind", ""], rows),
+    )
   );
 }

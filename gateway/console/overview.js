@@ -71,7 +71,7 @@ export async function showOverview(place) {
       state,
       verdict(health),
       problemList(health),
-      warningList(health.warnings ?? []),
+      warningList(health.warnings ?? [], health.warningManual),
       !(history instanceof Error) && layoutProgress(history),
       h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
       shareCards(health),

@@ -92,7 +92,7 @@ export async function showPlan(place) {
 
   const editor = sitesForm(first, async (sites) => {
     status.textContent = "";
-    const plan = await act("PlanCluster", { sites });
+    const plan = await act("PlanCluster", { sites, offSite: first?.offSite });
     show(plan);
     status.textContent = `${count(plan.schemes.length, "scheme")} calculated.`;
   });

@@ -257,3 +257,24 @@ export function isSameDocument(a, b) {
       : value;
   return JSON.stringify(a, sorted) === JSON.stringify(b, sorted);
 }
+
+/**
+ * The days or dates at which the enabled rules without a filter expire objects.
+ * @param {unknown} document a lifecycle configuration: stored, as the AWS CLI takes it, or as XML
+ * @returns {string[]}
+ */
+export function unfilteredExpirations(document) {
+  if (typeof document === "string") {
+    return [...document.matchAll(/<Rule>.*?<\/Rule>/gs)].flatMap(([rule]) => {
+      const isHarmless = /<Status>Disabled|<(Prefix|Key|ObjectSize\w+)>[^<]/.test(rule);
+      return isHarmless ? [] : (/<Expiration>\s*<(?:Days|Date)>([^<]+)/.exec(rule)?.[1] ?? []);
+    });
+  }
+  if (typeof document !== "object" || document === null) return [];
+  if (!("Expiration" in document)) {
+    return Object.values(document).flatMap((inner) => (typeof inner === "string" ? [] : unfilteredExpirations(inner)));
+  }
+  const { Status, Prefix, Filter, Expiration } = /** @type {LifecycleRule} */ (document);
+  const when = Expiration?.Days || Expiration?.Date;
+  return Status === "Enabled" && when && !Prefix && !Object.values(Filter ?? {}).some(Boolean) ? [String(when)] : [];
+}

@@ -154,13 +154,16 @@ export function withCode(text) {
 /**
  * The gateway's warnings as one notice, if there are any.
  * @param {string[]} warnings
+ * @param {string[]} [sections] of the manual, one for each warning
  */
-export function warningList(warnings) {
+export function warningList(warnings, sections = []) {
+  const link = (/** @type {string | undefined} */ section) =>
+    section && manualLink(section.replace(".md", ""), "How to fix this");
   return (
     warnings.length > 0 &&
     notice(
       "warn",
-      warnings.map((text) => h("p", {}, withCode(text))),
+      warnings.map((text, i) => h("p", {}, withCode(text), " ", link(sections[i]))),
     )
   );
 }

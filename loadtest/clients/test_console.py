@@ -122,7 +122,16 @@ def test_an_operator_signs_in_and_out(home: Cluster, browser: Browser) -> None:
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()
     expect(page.get_by_role("banner")).to_contain_text(re.compile(r"Version \d+\.\d+"))
     page.set_viewport_size({"width": 360, "height": 640})
-    links = page.get_by_role("navigation", name="Pages").get_by_role("link").all()
+    menu, pages = page.get_by_role("button", name="Menu"), page.get_by_role("navigation", name="Pages")
+    assert page.get_by_role("banner").evaluate("header => header.offsetHeight") < 64
+    for close in [lambda: menu.press("Escape"), pages.get_by_role("link", name="Keys").click]:
+        menu.click()
+        close()
+        expect(pages).to_be_hidden()
+    expect(page.get_by_role("button", name="New key").first).to_be_visible()
+    menu.click()
+    check_page(page, "menu")
+    links = pages.get_by_role("link").all()
     assert len(links) >= 10
     for link in links:
         expect(link).to_be_in_viewport(ratio=0.99)

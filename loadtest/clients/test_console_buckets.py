@@ -282,6 +282,17 @@ def test_lifecycle_forms_lose_nothing(home: Cluster, operator: BrowserContext) -
     submit(page, "Save rule")
     press(page, "Edit odd")
     expect(page.get_by_role("dialog").get_by_role("textbox")).to_have_value(re.compile('"a=b"'))
+    editor = page.get_by_role("dialog").get_by_role("textbox")
+    unchanged = editor.input_value()
+    for document in [
+        '{"Rules": [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]}',
+        "<LifecycleConfiguration><Rule><Status>Enabled</Status><Prefix></Prefix>"
+        "<Expiration><Days>1</Days></Expiration></Rule></LifecycleConfiguration>",
+    ]:
+        editor.fill(document)
+        press(page, "Save")
+        press(page.get_by_role("dialog", name="Expire all objects of logs?"), "Cancel")
+    editor.fill(unchanged)
     submit(page, "Save")
     press(page, "Add rule")
     press(page, "Save rule")

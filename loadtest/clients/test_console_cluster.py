@@ -116,6 +116,18 @@ def test_nodes_are_listed_and_their_metadata_is_snapshotted(home: Cluster, opera
     page.close()
 
 
+def test_a_node_beyond_its_capacity_stands_out(home: Cluster, operator: BrowserContext) -> None:
+    health, status = (operator.request.get(f"{url(home)}api/GetCluster{name}").json() for name in ["Health", "Status"])
+    health["status"], health["capacity"]["freeBytes"] = "healthy", 0
+    status["nodes"][0]["usedBytes"], status["nodes"][0]["role"]["capacity"] = 159_000_000, 60_000_000
+    page = with_responses(home, operator, GetClusterHealth=health, GetClusterStatus=status)
+    expect(page.locator(".verdict.warn")).to_contain_text("out of space")
+    page.get_by_role("link", name="Nodes", exact=True).click()
+    expect(page.locator(".capacity:has(progress.bad)")).to_contain_text("159 MB of 60.0 MB used (265%)")
+    check_page(page, "over-capacity")
+    page.close()
+
+
 def test_a_cluster_with_a_secret_explains_adding_a_node(home: Cluster, operator: BrowserContext) -> None:
     page = opened(home, operator, "cluster")
     expect(page.get_by_role("heading", name="Machines")).to_have_count(0)
@@ -162,6 +174,12 @@ def test_a_change_of_the_layout_is_shown_before_it_is_done(home: Cluster, operat
     page.get_by_role("button", name="Preview changes").click()
     expect(page.locator(".facts")).to_contain_text("Usable space5.0 GB", timeout=SLOW)
     check_page(page)
+    page.get_by_label("Replication factor").select_option("1")
+    page.get_by_role("button", name="Preview changes").click()
+    expect(page.locator(".facts")).to_contain_text("Redundancy1 copy", timeout=SLOW)
+    page.get_by_role("button", name="Apply").click()
+    expect(page.get_by_role("dialog")).to_contain_text("losing any of them loses data")
+    page.get_by_role("button", name="Cancel").click()
     page.get_by_role("button", name="Revert").click()
     expect(page.get_by_role("heading", name="Nodes")).to_be_visible(timeout=SLOW)
     assert operator.request.get(f"{url(home)}api/GetClusterLayout").json()["stagedRoleChanges"] == []
@@ -184,6 +202,7 @@ def test_what_is_wrong_is_told_with_what_to_do(home: Cluster, operator: BrowserC
     node = home.processes("storage")[2]
     home.kill(node)
     expect(page.get_by_text("What to do now")).to_be_visible(timeout=SLOW)
+    expect(page.locator(".banner")).to_be_hidden()
     expect(page.get_by_text("Some data has only 2 of its 3 copies")).to_be_visible(timeout=SLOW)
     expect(page.locator(".zone.bad h3")).to_have_text(node["zone"], timeout=SLOW)
     expect(page.locator(".zones .rtt", has_text="No link")).to_have_count(2)

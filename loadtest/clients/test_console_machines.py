@@ -36,7 +36,8 @@ def press(scope: Page | Locator, name: str) -> None:
 
 
 def row(page: Page, name: str) -> Locator:
-    return page.get_by_role("table", name="Machines").locator(f"tr:has(strong:text-is('{name}'))")
+    """Wherever the page lists a machine. An assertion on it fails if that is more than one place."""
+    return page.locator(f"tr:has(strong:text-is('{name}'))").or_(node(page, name))
 
 
 def node(page: Page, name: str) -> Locator:
@@ -103,7 +104,8 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
     apply_layout(page, "3 copies")
     assert paris.run("layout", "wait").returncode == 0
     expect(page.get_by_role("heading", name=f"Zone {ODD_ZONE}")).to_be_visible()
-    expect(row(page, "lyon")).to_contain_text(ODD_ZONE)
+    expect(page.locator(".card", has=row(page, "lyon"))).to_contain_text(ODD_ZONE)
+    expect(row(page, "paris")).to_contain_text(re.compile("This machine.*gateway up.* of 1.0 GB used"))
     expect(node(page, "nantes")).to_contain_text("Reached through paris")
     expect(node(page, "paris")).to_contain_text("Bridge to lyon and nantes")
     expect(page.locator(".notice.warn")).to_contain_text(re.compile("paris.* is a single point of failure"), timeout=SLOW)
@@ -111,6 +113,9 @@ def test_three_homes_are_added_and_one_is_removed(page: Page, paris: Machine, ne
     overview = opened(paris, page.context, "")
     expect(overview.locator(".zones .rtt", has_text="bridged")).to_have_count(1, timeout=SLOW)
     check_page(overview, "machines-overview")
+    expect(overview.locator(".verdict.warn")).to_contain_text("Healthy, with 2 warnings", timeout=SLOW)
+    overview.locator("p", has_text="only bridge").get_by_role("link", name="How to fix this").click()
+    expect(overview.locator(".manual .wanted")).to_contain_text("Open a second port")
     overview.close()
 
     wait_for(lambda: paris.ctl("status")["health"]["status"] == "healthy")
@@ -195,7 +200,7 @@ def test_a_bridge_and_a_gateway_are_added(page: Page, paris: Machine, new: NewMa
     expect(dialog).to_contain_text("lille has joined", timeout=SLOW)
     press(dialog, "Close")
     expect(row(page, "lille")).to_contain_text("Storage and gateway")
-    expect(page.get_by_role("table", name="Gateways")).to_contain_text("lille", timeout=SLOW)
+    expect(row(page, "lille")).to_contain_text("gateway up", timeout=SLOW)
 
     dialog, vps = add(page, "vps", kind="bridge"), new("vps")
     vps.join(*[vps.address if word == "HOST" else word for word in command(dialog)[1:]])

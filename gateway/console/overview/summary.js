@@ -6,9 +6,21 @@ import { helpLink, verdictOf } from "../health.js";
 import { icon } from "../icons.js";
 import { card, manualLink, meter, withCode } from "../ui.js";
 
+/**
+ * What keeps a healthy cluster from being shown in green.
+ * @param {Api.ClusterHealth} health
+ * @returns {{tone: import("../ui.js").Tone, title: string} | undefined}
+ */
+function reservation({ status, capacity, warnings = [], redundancy }) {
+  if (status !== "healthy") return undefined;
+  if (capacity?.freeBytes === 0) return { tone: "warn", title: "Healthy, but out of space" };
+  if (warnings.length) return { tone: "warn", title: `Healthy, with ${count(warnings.length, "warning")}` };
+  return redundancy?.zoneFailuresTolerated === 0 ? { tone: "info", title: "Healthy, with no spare zone" } : undefined;
+}
+
 /** @param {Api.ClusterHealth} health */
 export function verdict(health) {
-  const { tone, title, needsLayout } = verdictOf(health);
+  const { tone, title, needsLayout } = { ...verdictOf(health), ...reservation(health) };
   return h(
     "section",
     { class: `verdict ${tone}` },

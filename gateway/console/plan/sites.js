@@ -53,6 +53,8 @@ function siteRow(site, assumedUplink, remove) {
     input({ name: "disks", label: "Disks", value: shownDisks, placeholder: "8 TB", required: true }),
     input({ name: "uplink", label: "Uplink (Mbit/s)", placeholder: assumedUplink }),
     input({ name: "witness", label: "Witness", type: "checkbox", checked: site.witness }),
+    input({ name: "gateway", label: "Gateway", type: "checkbox", checked: !site.noGateway }),
+    input({ name: "port", label: "Open port", type: "checkbox", checked: !site.noOpenPort }),
     iconButton("trash", "Remove site", remove),
   );
   /** @param {string} name */
@@ -69,7 +71,8 @@ function siteRow(site, assumedUplink, remove) {
     const [name, disks, witness] = [field("name").value.trim(), field("disks").value, field("witness").checked];
     // Shown sizes are rounded, so unchanged ones keep their exact values.
     const nodes = witness || disks === shownDisks ? site.nodes : readNodes(name, disks);
-    return { name, nodes, witness, uplinkBitsPerSec: readUplink(name, field("uplink").value) };
+    const [noGateway, noOpenPort] = [!field("gateway").checked, !field("port").checked];
+    return { name, nodes, witness, noGateway, noOpenPort, uplinkBitsPerSec: readUplink(name, field("uplink").value) };
   };
   return { element, read, focus: () => field("name").focus() };
 }
