@@ -92,6 +92,10 @@ pub enum PlantedBug {
     NoCollectionRounds,
     /// The clocks that a member has heard confirm a time, however few they are.
     HeardClocksDecide,
+    /// Skipping a node and dropping a former partition consider only rows, not blocks and fragments.
+    OnlyRowsCount,
+    /// A node does not look for missing blocks after `force-new-cluster`.
+    NoScanAfterForce,
     /// A gateway sends the row of a single-block object without waiting for the block.
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.

@@ -16,6 +16,7 @@ use hayloft_common::layout::{
     risk,
 };
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
+use hayloft_common::planted::PlantedBug;
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::agree::{AgreeError, Agreement};
 use hayloft_proto::body::Body;
@@ -341,7 +342,11 @@ impl LayoutManager {
             return Err(ApplyError::NobodyDead { version });
         }
         let acks = self.membership.progress();
-        let loss = loss_without(&dead);
+        let loss = if self.cluster().has_bug(PlantedBug::OnlyRowsCount) {
+            Loss::default()
+        } else {
+            loss_without(&dead)
+        };
         let partitions_at_risk = risk(&before, &acks, &dead).max(loss.affected);
         if partitions_at_risk > 0 && !allow_missing_data {
             let loss = loss.lines().into_iter().map(|line| line + " ").collect();

@@ -7,7 +7,9 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
-const SCRIPTED: [Bug; 10] = [
+const SCRIPTED: [Bug; 12] = [
+    Bug::OnlyRowsCount,
+    Bug::NoScanAfterForce,
     Bug::FollowsForcedLayout,
     Bug::NoCollectionRounds,
     Bug::HeardClocksDecide,

@@ -184,7 +184,7 @@ impl Cluster {
         let _ = self.call_hook.set(hook);
     }
 
-    pub(crate) fn has_bug(&self, bug: PlantedBug) -> bool {
+    pub fn has_bug(&self, bug: PlantedBug) -> bool {
         self.planted.get().is_some_and(|bugs| bugs.has(bug))
     }
 

@@ -8,6 +8,7 @@
 
 use crate::meta::format::{LAYOUT_KEY as REGISTER_KEY, STAGED_KEY};
 use crate::meta::{Batch, Engine, MetaError, Space};
+use crate::rounds;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use hayloft_common::codec::{self, Format};
@@ -19,6 +20,7 @@ use hayloft_common::layout::{
     Partition, PartitionState, Phase, PrepareReply, Remains, Role, StagedChanges, ZoneRedundancy, compute,
     forced_epoch,
 };
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -306,7 +308,7 @@ impl LayoutStore {
 
     /// Makes this node the only one of its cluster, whatever the others have agreed on: they are gone for good. Only while it is
     /// stopped. Returns the version of the layout. Partitions that it had nothing of begin anew.
-    pub async fn go_on_alone(&self) -> Result<u64, AloneError> {
+    pub async fn go_on_alone(&self, planted: PlantedBugs) -> Result<u64, AloneError> {
         let invalid = |e: &dyn std::fmt::Display| AloneError::Layout(e.to_string());
         let (before, _) = self.kept().await;
         let role = before.current.roles.get(&self.me).cloned().ok_or(AloneError::NoRole)?;
@@ -327,6 +329,14 @@ impl LayoutStore {
         let moving = rest.introduce(next).map_err(|e| invalid(&e))?;
         let synced = moving.synced().map_err(|e| invalid(&e))?;
         let alone = synced.finish().map_err(|e| invalid(&e))?;
+        if !planted.has(PlantedBug::NoScanAfterForce) {
+            // The scan finds the blocks that only the others had, so that health reports them.
+            rounds::ask_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
+            // A lost partition takes its block references with it, so only the objects' rows still show what is missing.
+            if self.forced_loss().await.loss.rows > 0 {
+                rounds::ask_at_start(&*self.engine, rounds::VERIFY, 0)?;
+            }
+        }
         for step in [&rest, &moving, &synced, &alone] {
             self.learn(step).await?.map_err(|e| invalid(&e))?;
         }

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 /// The scan that compares references, block index and disks.
 pub const BLOCK_SCAN: &str = "block scan";
+/// The check of everything on a node, as by `hayloft verify`.
+pub const VERIFY: &str = "verify";
 
 /// How far a kind of round is. Durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,8 +14,12 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The prefix of the counts of a run with shares that are not requests.
-const SHARES: &str = "shares: ";
+/// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
+const EVENTS: [&str; 4] = ["shares: ", "accident: ", "operator: ", "archive: "];
+
+fn is_event(name: &str) -> bool {
+    EVENTS.iter().any(|prefix| name.starts_with(prefix))
+}
 
 /// Which seeds to run, and how.
 #[derive(Args, Debug)]
@@ -59,8 +63,14 @@ pub struct SimArgs {
     /// End with accidents of operators and machines; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     accidents: Option<bool>,
+    /// Use retention, snapshots and lifecycle rules, and delete buckets; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    archive: Option<bool>,
+    /// Run repairs, purges and skips at random moments; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    commands: Option<bool>,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "archive", "commands", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -126,6 +136,8 @@ impl SimArgs {
             k2v: self.k2v.unwrap_or(drawn.k2v),
             redundancy: self.redundancy.unwrap_or(drawn.redundancy),
             accidents: self.accidents.unwrap_or(drawn.accidents),
+            archive: self.archive.unwrap_or(drawn.archive),
+            commands: self.commands.unwrap_or(drawn.commands),
             shares: self.shares,
             large: self.large,
             feed: self.feed,
@@ -183,8 +195,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
             println!("{}", coverage::describe((from..from + done.seeds).map(|seed| args.options(seed))));
         }
     }
-    // The counts of a run with shares show whether it has exercised them at all.
-    for (name, count) in done.counts.iter().filter(|(name, _)| args.verbose > 0 || name.starts_with(SHARES)) {
+    for (name, count) in done.counts.iter().filter(|(name, _)| args.verbose > 0 || is_event(name)) {
         println!("  {count:>8} {name}");
     }
     let failed = done.failed;
@@ -243,8 +254,7 @@ impl All<'_> {
 
     fn note(&self, seed: u64, report: &Report, real: Duration, progress: &ProgressBar) {
         let mut done = self.done.lock();
-        let total: u64 =
-            report.counts.iter().filter(|(name, _)| !name.starts_with(SHARES)).map(|(_, n)| n).sum();
+        let total: u64 = report.counts.iter().filter(|(name, _)| !is_event(name)).map(|(_, n)| n).sum();
         let good: u64 = report.counts.iter().filter(|(name, _)| name.ends_with(": ok")).map(|(_, n)| n).sum();
         done.seeds += 1;
         done.requests += total;

@@ -24,6 +24,8 @@ impl Options {
             k2v: random.random_bool(0.25),
             redundancy: [Copies, Copies, Coding, Witness][random.random_range(0..4)],
             accidents: random.random_bool(0.4),
+            archive: random.random_bool(0.3),
+            commands: random.random_bool(0.4),
             ..Self::default()
         }
     }
@@ -41,6 +43,8 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
     let switches = [
         ("k2v", options.k2v),
         ("accidents", options.accidents),
+        ("archive", options.archive),
+        ("commands", options.commands),
         ("versioning", knobs.versions),
         ("monotonic reads", knobs.monotonic),
         ("index shards", knobs.domain.index_shards > 1),

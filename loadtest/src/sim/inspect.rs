@@ -28,6 +28,7 @@ use hayloft_storage::tables::fingerprint::Leaves;
 use hayloft_storage::tables::queue::{self, Work};
 use hayloft_storage::tables::reaction::{Counts, React};
 use hayloft_storage::tables::stored::Stored;
+use hayloft_storage::workers::repair::backlog::incomplete_partitions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -78,8 +79,7 @@ pub(super) fn rows_of_other_generations(
         for table in TableId::ALL {
             let mut count = 0;
             for (key, value) in rows_of(&*view, table)? {
-                let partition = key.first_chunk::<2>().map(|number| Partition(u16::from_be_bytes(*number)));
-                if partition.is_some_and(|partition| layout.holds(node.id, partition)) {
+                if partition_of(&key).is_some_and(|partition| layout.holds(node.id, partition)) {
                     let theirs = sealing::generation_of(table, &Stored::parse(table, &key, &value)?.short)?;
                     count += usize::from(theirs.is_some_and(|theirs| theirs != generation));
                 }
@@ -94,6 +94,10 @@ pub(super) fn rows_of_other_generations(
         }
     }
     Ok(found)
+}
+
+fn partition_of(stored_key: &[u8]) -> Option<Partition> {
+    stored_key.first_chunk::<2>().map(|number| Partition(u16::from_be_bytes(*number)))
 }
 
 /// The stored keys and values of a table.
@@ -136,7 +140,9 @@ async fn look_at(
     let now_micros = world.earliest_clock();
     let keeps_items = world.knobs.keeps_item_tombstones();
     let inventions = world.forger.inventions();
+    let offered = offered_partitions(world, node)?;
     let mut reader = Reader {
+        offered: &offered,
         view: &*engine,
         out: &mut view,
         counts: BTreeMap::new(),
@@ -153,7 +159,10 @@ async fn look_at(
     let bits = node.control.cluster.layout().current.bits;
     fingerprints(&*engine, &mut view)?;
     counters(&*engine, Tables::new(bits), counts, &mut view)?;
-    for (_, entry) in queue::read(&*engine, &KeyRange::all(), usize::MAX)? {
+    for (key, entry) in queue::read(&*engine, &KeyRange::all(), usize::MAX)? {
+        if queue::partition_of(&key).is_some_and(|partition| offered.contains(&Partition(partition))) {
+            continue;
+        }
         // An entry waits for `tombstone_delay` even if its row has been written again since.
         if let Work::Collect { table, key } = &entry.work
             && (world.knobs.keeps_tombstones()
@@ -181,10 +190,24 @@ async fn look_at(
             view.copies.values_mut().for_each(|wrong| *wrong = None);
         }
     }
+    let layout = node.control.cluster.layout();
+    view.copies.retain(|block, _| !offered.contains(&layout.partition_of_key(&block.0)));
     Ok(view)
 }
 
-fn index(view: &dyn View) -> anyhow::Result<BTreeMap<Hash, Location>> {
+/// The former partitions that a node rightly keeps, because a present replica lacks a block. That lasts an hour for the block of a
+/// failed write. If an object needs the block, the check of that replica fails.
+fn offered_partitions(world: &World, node: &Node) -> anyhow::Result<BTreeSet<Partition>> {
+    let (leftovers, mut offered) = (node.control.layout_store.leftovers(), BTreeSet::new());
+    let others = world.storage_hosts().filter(|host| !leftovers.is_empty() && !world.is_gone(*host));
+    for other in others.filter_map(|host| world.node(host)) {
+        offered.extend(incomplete_partitions(&other, &*other.rows.engine.snapshot())?);
+    }
+    offered.retain(|partition| leftovers.contains(partition));
+    Ok(offered)
+}
+
+pub(super) fn index(view: &dyn View) -> anyhow::Result<BTreeMap<Hash, Location>> {
     let mut index = BTreeMap::new();
     let mut bad = None;
     view.scan(Space::BlockIndex, &KeyRange::all(), Direction::Forward, &mut |key, value| {
@@ -248,6 +271,8 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
 struct Reader<'a> {
     view: &'a dyn View,
     out: &'a mut NodeView,
+    /// The rows of these are left out.
+    offered: &'a BTreeSet<Partition>,
     /// What the rows of each partition key add up to.
     counts: BTreeMap<Vec<u8>, Counts>,
     /// The wall clock of the node that is farthest behind.
@@ -267,8 +292,13 @@ impl Reader<'_> {
         mut visit: impl FnMut(&mut Self, Stored, Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         for (key, value) in rows_of(self.view, table)? {
+            if partition_of(&key).is_some_and(|partition| self.offered.contains(&partition)) {
+                continue;
+            }
             let stored = Stored::parse(table, &key, &value)?;
-            let state = RowState { hash: stored.hash, live: stored.live, stays: false };
+            let is_permanent = table == TableId::Alias || (table == TableId::Bucket && self.keys.is_some());
+            let state =
+                RowState { hash: stored.hash, live: stored.live, stays: is_permanent && !stored.live };
             self.out.rows.insert((table, key.to_vec()), state);
             visit(self, stored, key)?;
         }

@@ -8,14 +8,17 @@
 //! forgeries (`encryption`), the change feed with its consumers (`feed`), and erasure coding and witnesses (`shares`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect` ← `clients feed::journal` ← `members` ←
-//! `operator k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `accidents` ← `run` ← `meta scale` ← `command`.
+//! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect admin` ← `clients feed::journal` ← `members` ←
+//! `operator commands archive k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `accidents` ← `run` ← `meta scale` ← `command`.
 
 mod accidents;
+mod admin;
+mod archive;
 #[cfg(test)]
 mod bridged;
 mod clients;
 mod command;
+mod commands;
 mod contend;
 mod content;
 mod coverage;
@@ -44,6 +47,8 @@ mod options;
 mod quiet;
 #[cfg(test)]
 mod recovery;
+#[cfg(test)]
+mod regressions;
 mod report;
 #[cfg(test)]
 mod round_trips;

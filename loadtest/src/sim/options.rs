@@ -88,6 +88,10 @@ pub enum Bug {
     NoCollectionRounds,
     /// The clocks that a member has heard confirm a time, however few they are.
     HeardClocksDecide,
+    /// Skipping a node and dropping a former partition consider only rows.
+    OnlyRowsCount,
+    /// A node does not look for missing blocks after `force-new-cluster`.
+    NoScanAfterForce,
     /// A gateway sends the row of a single-block object without waiting for the block.
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.
@@ -225,6 +229,8 @@ impl Bug {
             Self::FollowsForcedLayout => &[PlantedBug::FollowsForcedLayout],
             Self::NoCollectionRounds => &[PlantedBug::NoCollectionRounds],
             Self::HeardClocksDecide => &[PlantedBug::HeardClocksDecide],
+            Self::OnlyRowsCount => &[PlantedBug::OnlyRowsCount],
+            Self::NoScanAfterForce => &[PlantedBug::NoScanAfterForce],
             Self::RowBeforeBlock => &[PlantedBug::RowBeforeBlock],
             Self::ReplayAlone => &[PlantedBug::ReplayAlone],
             Self::NoFsync | Self::Dangerous | Self::WrittenTwice => &[],
@@ -275,6 +281,8 @@ impl Bug {
             | Self::FollowsForcedLayout
             | Self::NoCollectionRounds
             | Self::HeardClocksDecide
+            | Self::OnlyRowsCount
+            | Self::NoScanAfterForce
             | Self::NeighboursNotReplaced => Workload::Objects,
         }
     }
@@ -342,6 +350,10 @@ pub struct Options {
     pub redundancy: Redundancy,
     /// The run ends with accidents of operators and machines, instead of the loss of one zone.
     pub accidents: bool,
+    /// A further client uses retention, snapshots and lifecycle rules, and deletes buckets.
+    pub archive: bool,
+    /// The operator also runs repairs, purges and skips at random moments.
+    pub commands: bool,
     /// A run with erasure coding or a witness, in which a zone is destroyed. It has a cluster and a workload of its own.
     pub shares: bool,
     /// A few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand, index shards and the leaf index.
@@ -382,6 +394,8 @@ impl Options {
             ("workload", is_common.then(|| name_of(&self.workload()))),
             ("k2v", flag(is_common.then_some(self.k2v))),
             ("redundancy", is_common.then(|| name_of(&self.redundancy))),
+            ("archive", flag(is_common.then_some(self.archive))),
+            ("commands", flag(is_common.then_some(self.commands))),
             ("accidents", flag(is_common.then_some(self.accidents))),
             ("feed", flag(self.feed)),
             ("members", self.members.as_ref().map(name_of)),

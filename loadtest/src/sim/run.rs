@@ -1,5 +1,6 @@
 //! A run: clients and faults, then peace, then everything is read.
 
+use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, Site};
 use super::contend::Contest;
 use super::faults::ledger::Ledger;
@@ -10,10 +11,11 @@ use super::options::{Bug, Dishonesty, Options, Redundancy};
 use super::report::Report;
 use super::world::{Front, Standing, World};
 use super::{
-    accidents, contend, encryption, faults, health, k2v, keep, members, operator, row_monitor, settle,
-    shares, transfers, workload,
+    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, row_monitor,
+    settle, shares, transfers, workload,
 };
 use crate::check;
+use futures::future::OptionFuture;
 use hayloft_common::crypt;
 use hayloft_common::schema::StorageClass;
 use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
@@ -81,19 +83,24 @@ pub(super) fn report(site: &Site, contest: &Contest) -> Report {
 
 async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     crypt::ledger::start();
-    // The monitor counts whole copies.
-    if site.world.knobs.encryption.dishonesty == Dishonesty::Off
-        && site.world.knobs.redundancy == Redundancy::Copies
-    {
+    if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
         row_monitor::start(&site.world);
     }
     let ready = async {
         set_up(&site.world).await?;
         encryption::set_up(site).await?;
-        Consumers::start(site).await
+        let archive = if options.archive {
+            // The cluster's time is steady once the gateway has heard every clock.
+            tokio::time::sleep(SETTLE).await;
+            // Longer than any clock is wrong: in these runs, a majority may be.
+            Some(Archive::create(site, "archive", 50 * YEAR).await?)
+        } else {
+            None
+        };
+        anyhow::Ok((Consumers::start(site).await?, archive))
     };
-    match ready.await {
-        Ok(feed) => rounds(site, contest, options.k2v || options.bug == Some(Bug::WrittenTwice), feed).await,
+    match Box::pin(ready).await {
+        Ok((feed, archive)) => Box::pin(rounds(site, contest, options, feed, archive)).await,
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
     members::check_roles(site).await;
@@ -168,8 +175,14 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
 }
 
 /// Clients and faults, then peace, then everything is read; maybe more than once.
-pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Option<Consumers>) {
-    let world = &site.world;
+async fn rounds(
+    site: &Site,
+    contest: &Contest,
+    options: &Options,
+    feed: Option<Consumers>,
+    mut archive: Option<Archive>,
+) {
+    let (world, k2v) = (&site.world, options.k2v || options.bug == Some(Bug::WrittenTwice));
     let shelf = keep::Shelf::default();
     let items = k2v::Items::new(world.clone(), site.counts.clone());
     let items = if k2v { items.resolved().await } else { None };
@@ -186,6 +199,9 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Opti
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
+        if options.commands {
+            world.spawn_chore("commands", commands::run(site.clone(), until));
+        }
         encryption::start_round(site, until);
         if let Some(feed) = &feed {
             feed.start_round(until);
@@ -198,12 +214,13 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Opti
         let keepers =
             (0..world.knobs.keepers).map(|client| keep::run(site.clone(), shelf.clone(), client, until));
         let on_items = (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
-        let (_, _, _, _, (), followed) = tokio::join!(biased;
+        let (.., followed) = tokio::join!(biased;
             crate::workload::together(&world.tester, "client", clients),
             crate::workload::together(&world.tester, "contender", contenders),
             crate::workload::together(&world.tester, "keeper", keepers),
             crate::workload::together(&world.tester, "K2V client", on_items),
             transfers::run(site),
+            OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
             following,
         );
         followers = followed;
@@ -225,6 +242,9 @@ pub(super) async fn rounds(site: &Site, contest: &Contest, k2v: bool, feed: Opti
         }
         contest.read_all(site).await;
         shelf.at_rest(site).await;
+        if let Some(archive) = &archive {
+            archive.check().await;
+        }
         if let Some(items) = &items {
             k2v::at_rest(items).await;
             for follower in &mut followers {

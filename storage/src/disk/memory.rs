@@ -52,6 +52,15 @@ impl MemoryDisk {
         Self { name: name.into(), state: Arc::new(Mutex::new(State::new(UNBOUNDED))) }
     }
 
+    /// Another disk with what is durable on this one, like the snapshot of a VM.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let copy = Self { name: self.name.clone(), state: Arc::new(Mutex::new(self.state.lock().clone())) };
+        copy.state.lock().inodes.values_mut().for_each(|inode| inode.open = Arc::default());
+        copy.lose_power();
+        copy
+    }
+
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {

@@ -46,14 +46,14 @@ async fn a_node_goes_on_alone_whatever_the_others_do() {
     let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
     let moving = first.apply(both).unwrap();
     store.keep(&moving).await.unwrap();
-    let version = store.go_on_alone().await.unwrap();
+    let version = store.go_on_alone(PlantedBugs::default()).await.unwrap();
     let (layout, _) = open(&engine).kept().await;
     assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
     assert_eq!(layout.storage_nodes(), [ME]);
     assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
     assert_eq!(open(&engine).synced(), version);
     let stranger = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
-    assert!(matches!(stranger.go_on_alone().await, Err(AloneError::NoRole)));
+    assert!(matches!(stranger.go_on_alone(PlantedBugs::default()).await, Err(AloneError::NoRole)));
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ mod membership;
 mod operate;
 mod repair_row;
 mod reseal;
+mod rollback_gate;
 mod roster;
 mod shares;
 mod single_block;
@@ -40,6 +41,7 @@ use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::server::{Connection, Handler, Incoming};
 use hayloft_proto::trace;
+use rollback_gate::RollbackGate;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -58,6 +60,7 @@ pub struct Service {
     gateways: Directory,
     watch_slots: Semaphore,
     leases: Leases,
+    rollback_gate: Arc<RollbackGate>,
 }
 
 /// A request and the layout epoch at which it was admitted. Its writes must commit at that epoch.
@@ -209,6 +212,7 @@ impl Service {
             gateways: Directory::default(),
             watch_slots: Semaphore::new(MAX_WATCHERS),
             leases: Leases::default(),
+            rollback_gate: RollbackGate::new(),
         }
     }
 
@@ -248,6 +252,7 @@ impl Handler for Service {
         if let Some(context) = &call.trace {
             trace::follow(&span, context);
         }
+        self.rollback_gate.pass(call.peer, call.method).await;
         self.dispatch(call).instrument(span).await
     }
 
@@ -255,6 +260,7 @@ impl Handler for Service {
         let Connection { number, peer, peer_role, protocol, from } = *connection;
         if peer_role == Role::Gateway {
             self.node.control.cluster.releases().gateway_connected(number, peer, protocol, from);
+            self.rollback_gate.gateway_connected(&self.node, peer);
         }
     }
 

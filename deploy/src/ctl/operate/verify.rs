@@ -21,6 +21,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const DEAD_BYTES: &str = "dead bytes in packed files";
 
 const LOST_BLOCK: &str = "block without a good copy on any node";
+const LOST_REFERENCE: &str = "version without its reference";
 const NEEDS_ABSENT: &str = "block that needs an unreachable node";
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
@@ -33,8 +34,11 @@ struct List {
     field: &'static str,
 }
 
-const TO_RESTORE: List =
-    List { kinds: &[LOST_BLOCK, NEEDS_ABSENT], heading: "Objects to restore", field: "lostObjects" };
+const TO_RESTORE: List = List {
+    kinds: &[LOST_BLOCK, LOST_REFERENCE, NEEDS_ABSENT],
+    heading: "Objects to restore",
+    field: "lostObjects",
+};
 const ACKNOWLEDGED: List = List {
     kinds: &["acknowledged loss"],
     heading: "Unreadable versions whose loss was acknowledged",
@@ -42,7 +46,11 @@ const ACKNOWLEDGED: List = List {
 };
 
 /// The kinds of finding that have advice of their own.
-const ADVICE: [(&str, &str); 4] = [
+const ADVICE: [(&str, &str); 5] = [
+    (
+        LOST_REFERENCE,
+        "Some objects had data in a partition that is lost. Restore them from a backup, or delete them.",
+    ),
     (
         NEEDS_ABSENT,
         "Some objects cannot be read until an unreachable node returns, and are lost if it never does. Keep its disks.",

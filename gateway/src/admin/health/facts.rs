@@ -144,6 +144,12 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
+/// Whether a node lists partitions as not served only because of undecided staged rows. It answers for all their other keys.
+pub(super) fn withholds_only_keys(report: &NodeReport) -> bool {
+    // A node that has lost rows has no version of the layout in full.
+    report.has_staged_rows && report.synced > 0
+}
+
 impl Facts {
     /// A node's name in messages.
     pub(super) fn name(&self, id: NodeId) -> String {

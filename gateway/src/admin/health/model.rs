@@ -7,7 +7,7 @@
 
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
-use super::facts::{Facts, is_writable};
+use super::facts::{Facts, NodeFacts, is_writable, withholds_only_keys};
 use super::problems::problems;
 use super::routes::indispensable_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
@@ -121,10 +121,15 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
     let report = facts.nodes.get(&id).filter(|node| node.connected)?.current();
     Some(Replica {
         zone: facts.zone(id)?,
-        not_serving: report.iter().flat_map(|report| &report.not_serving).copied().collect(),
+        not_serving: report
+            .iter()
+            .filter(|report| !withholds_only_keys(report))
+            .flat_map(|report| &report.not_serving)
+            .copied()
+            .collect(),
         writable: report.is_none_or(is_writable),
         complete: matches!(state, NodeState::Up | NodeState::Refilling)
-            && report.is_some_and(|report| !facts.is_behind(id, report)),
+            && report.is_some_and(|report| !facts.is_behind(id, report) && !report.has_staged_rows),
     })
 }
 
@@ -250,12 +255,14 @@ fn summary(
                     )
                 },
             );
-            format!("All data can be read, but {why}.{also}")
+            let is_withheld = facts.nodes.values().filter_map(NodeFacts::current).any(withholds_only_keys);
+            let except = if is_withheld { " except the keys of interrupted uploads" } else { "" };
+            format!("All data{except} can be read, but {why}.{also}")
         }
-        _ if no_spare.is_some() => format!("All data is available, but {}", no_spare.unwrap_or_default()),
         _ if facts.failed_verifications().next().is_some() => {
             "Some data may be damaged: the last verification failed.".to_owned()
         }
+        _ if no_spare.is_some() => format!("All data is available, but {}", no_spare.unwrap_or_default()),
         0 if replication_factor == 1 => {
             "All data is available, but it has only one copy: a disk failure would lose data.".to_owned()
         }

@@ -3,7 +3,7 @@
 //! The event log identifies a problem by its text without the figures, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
-use super::facts::{Facts, Split, is_writable, stuck_blocks};
+use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
 use super::routes::lost_bridges;
 use super::shares::is_needed;
 use crate::http::tls::Renewal;
@@ -29,6 +29,7 @@ const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
 const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
+const AFTER_CRASH: &str = "disaster-recovery.md#a-node-waits-after-a-crash";
 const FORCED_LAYOUT: &str = "disaster-recovery.md#undo-a-forced-cluster";
 const LOST_BRIDGE: &str = "disaster-recovery.md#recover-from-the-loss-of-the-only-open-port";
 const DISK_RETIRED: &str = "disaster-recovery.md#retire-a-disk-before-it-fails";
@@ -236,6 +237,17 @@ fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
 }
 
 fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    if withholds_only_keys(report) && facts.is_member(id) {
+        return Some(problem(
+            AFTER_CRASH,
+            format!(
+                "Storage node {} cannot complete uploads that a crash interrupted, and withholds their keys.",
+                facts.name(id)
+            ),
+            "It needs another node with free space: start the nodes that are down, free space, or overwrite or delete the keys that its \
+             log names. If the other nodes are lost for good, run `hayloft meta trust`.",
+        ));
+    }
     let left = match (report.not_serving.len(), report.status.to_fetch) {
         _ if !facts.is_member(id) => return None,
         // Without a disk that takes writes, nothing is being refilled; the disk is the problem.
@@ -246,11 +258,10 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
             left.blocks
         ),
         (0, Some(left)) => format!("Blocks left to fetch: {}.", left.blocks),
-        _ if report.has_staged_rows => "It is completing the uploads that a crash interrupted, which needs another node with free space. \
-             If the other nodes are lost for good, `hayloft meta trust` ends the wait."
-            .to_owned(),
         (partitions, _) if facts.nodes.iter().any(|(id, node)| facts.is_member(*id) && !node.connected) => {
-            format!("Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back.")
+            format!(
+                "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back."
+            )
         }
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };

@@ -399,3 +399,17 @@ fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
     assert_eq!(health.status, HealthStatus::Degraded);
     assert!(health.problems[0].contains("refuses this cluster's forced layout"), "{health:?}");
 }
+
+#[test]
+fn an_undecided_key_does_not_take_gateways_out_of_a_load_balancer() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    stop(&mut facts, 2);
+    let partition = facts.layout.current.partitions_of(id(0))[0];
+    let crashed = report(&mut facts, 0);
+    (crashed.has_staged_rows, crashed.not_serving) = (true, vec![partition]);
+    let health = assess(&facts);
+    assert_eq!(health.status, HealthStatus::Degraded);
+    assert!(health.problems[1].contains("withholds their keys"), "{:?}", health.problems);
+    lose_metadata(&mut facts, 0);
+    assert_eq!(assess(&facts).status, HealthStatus::Unavailable);
+}

@@ -1,74 +1,89 @@
-//! What could still be recovered from the disks of all nodes, whether or not they run or have a role.
+//! Which versions could still be recovered from the disks of the nodes, whether or not they run or have a role.
 
 use crate::sim::inspect;
 use crate::sim::net::HostId;
 use crate::sim::shares::stored_share;
 use crate::sim::world::World;
+use bytes::Bytes;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::VersionId;
 use hayloft_common::layout::Share;
-use hayloft_common::schema::TableId;
-use hayloft_storage::meta::{Engine as _, Space, View};
+use hayloft_common::schema::{ObjectRow, Row as _, TableId};
+use hayloft_storage::meta::Engine as _;
 use hayloft_storage::tables::stored::Stored;
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Item {
-    /// The stored key of an object or version.
-    Row(Vec<u8>),
-    Block(Hash),
-}
+/// Versions and their blocks.
+pub(super) type Wanted = BTreeMap<VersionId, BTreeSet<Hash>>;
 
-impl std::fmt::Display for Item {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Row(key) => write!(f, "the row {}", key.escape_ascii()),
-            Self::Block(block) => write!(f, "block {block}"),
-        }
-    }
-}
-
-pub(super) type Inventory = BTreeSet<Item>;
-
-/// The objects and versions of a cluster at rest, and their blocks.
-pub(super) async fn wanted(world: &World) -> anyhow::Result<Inventory> {
+/// The versions of a cluster at rest.
+pub(super) async fn wanted(world: &World) -> anyhow::Result<Wanted> {
     let nodes = inspect::cluster(world, false).await?.nodes;
-    let rows = nodes.iter().flat_map(|node| &node.rows);
-    let rows = rows.filter(|((table, _), row)| *table == TableId::Object && row.live);
-    let references = nodes.iter().flat_map(|node| &node.references);
-    let blocks = references.filter(|(_, version)| nodes.iter().any(|node| node.wanted.contains_key(version)));
-    Ok(rows
-        .map(|((_, key), _)| Item::Row(key.clone()))
-        .chain(blocks.map(|(block, _)| Item::Block(*block)))
-        .collect())
-}
-
-fn view(world: &World, host: HostId) -> anyhow::Result<Arc<dyn View>> {
-    Ok(match world.node(host) {
-        Some(node) => node.rows.engine.snapshot(),
-        None => world.metadata(host).copy().open()?.snapshot(),
-    })
-}
-
-/// The part of `wanted` that is still there.
-pub(super) fn recoverable(world: &World, wanted: &Inventory) -> anyhow::Result<Inventory> {
-    let hosts = world.storage_hosts().filter(|host| !world.is_gone(*host));
-    let views = hosts.map(|host| Ok((host, view(world, host)?))).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut found = Inventory::new();
-    'items: for item in wanted {
-        let mut shares = Vec::new();
-        for (host, view) in &views {
-            shares.push(match item {
-                Item::Block(block) => stored_share(world, *host, &**view, block)?,
-                Item::Row(key) => match view.get(Space::Table(TableId::Object), key)? {
-                    Some(value) if Stored::parse(TableId::Object, key, &value)?.live => Share::Whole,
-                    // A tombstone will replace the other copies.
-                    Some(_) => continue 'items,
-                    None => Share::Nothing,
-                },
-            });
-        }
-        found.extend(Share::can_rebuild(&shares).then(|| item.clone()));
+    let mut wanted: Wanted = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
+    for (version, blocks) in nodes.iter().flat_map(|node| &node.manifests) {
+        wanted.entry(*version).and_modify(|all| all.extend(blocks));
     }
-    Ok(found)
+    Ok(wanted)
+}
+
+#[derive(Default)]
+struct Holdings {
+    rows: Vec<(Bytes, ObjectRow)>,
+    shares: BTreeMap<Hash, Share>,
+}
+
+/// What each member holds at one moment.
+pub(super) struct Inventory(BTreeMap<HostId, Holdings>);
+
+impl Inventory {
+    pub(super) fn take(world: &World, wanted: &Wanted) -> anyhow::Result<Self> {
+        let mut nodes = BTreeMap::<HostId, Holdings>::new();
+        for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
+            let view = match world.node(host) {
+                Some(node) => node.rows.engine.snapshot(),
+                None => world.metadata(host).copy().open()?.snapshot(),
+            };
+            let holdings = nodes.entry(host).or_default();
+            for (key, value) in inspect::rows_of(&*view, TableId::Object)? {
+                let row = Stored::parse(TableId::Object, &key, &value)?.decode_short(&key)?;
+                holdings.rows.push((key, row));
+            }
+            for block in wanted.values().flatten() {
+                holdings.shares.insert(*block, stored_share(world, host, &*view, block)?);
+            }
+        }
+        Ok(Self(nodes))
+    }
+
+    /// The node keeps its blocks, and must find them again without its index.
+    pub(super) fn lose_metadata(&mut self, host: HostId) {
+        self.0.entry(host).or_default().rows.clear();
+    }
+
+    pub(super) fn without(mut self, is_left_out: impl Fn(HostId) -> bool) -> Self {
+        self.0.retain(|host, _| !is_left_out(*host));
+        self
+    }
+
+    pub(super) fn can_rebuild(&self, block: &Hash) -> bool {
+        let shares: Vec<Share> = self.0.values().filter_map(|node| node.shares.get(block).copied()).collect();
+        Share::can_rebuild(&shares)
+    }
+
+    /// The wanted versions that have a row which no other replaces, and all their blocks. Each comes with its key.
+    pub(super) fn recoverable(&self, wanted: &Wanted) -> BTreeSet<(String, VersionId)> {
+        let mut merged = BTreeMap::<&Bytes, ObjectRow>::new();
+        for (key, row) in self.0.values().flat_map(|node| &node.rows) {
+            merged.entry(key).and_modify(|known| known.merge(row)).or_insert_with(|| row.clone());
+        }
+        let whole = |row: &ObjectRow| {
+            let version = row.live()?.blocks_id();
+            wanted
+                .get(&version)?
+                .iter()
+                .all(|block| self.can_rebuild(block))
+                .then(|| (row.key.clone(), version))
+        };
+        merged.values().filter_map(whole).collect()
+    }
 }

@@ -1,194 +1,101 @@
 //! Accidents of operators and machines, beyond the one loss that a cluster promises to survive (`common/docs/data-safety.md`).
 //!
-//! They end a run. After each, two things must hold:
+//! They end a run. After each, these must hold, except for losses that a command named and the operator confirmed:
 //!
 //! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
-//! - If the status says "healthy", every object can be read.
+//! - If the status says "healthy", every version is listed and can be read. Only a purge excuses one that is listed but unreadable.
+//! - A deleted object stays deleted.
 
-mod archive;
+mod catalog;
+mod draw;
 mod inventory;
+mod recovery;
 #[cfg(test)]
 mod tests;
 
+use super::archive::{Archive, BucketClient, YEAR};
 use super::clients::Site;
-use super::faults::draw::any;
+use super::commands::Command;
 use super::log::FAULT;
 use super::net::HostId;
 use super::operator;
-use super::world::World;
-use anyhow::Context as _;
-use hayloft_common::layout::ActiveLayout;
-use hayloft_gateway::admin::health::{Monitor, assess};
-use hayloft_proto::admin::HealthStatus;
-use hayloft_storage::layout_store::LayoutStore;
-use hayloft_storage::meta::memory::MemoryDisk;
-use rand::RngExt as _;
-use std::sync::Arc;
+use super::world::{Image, World};
+use catalog::Catalog;
+use draw::Accident;
+use hayloft_proto::admin::{HealthStatus, RepairType, ScrubCommand};
+use inventory::Inventory;
+use recovery::{Confirmed, Operator, force_new_cluster};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// For the cluster to act on an accident. It exceeds the delays after which nodes drop partitions and blocks.
-const REACTION: Duration = Duration::from_secs(50);
+/// For the cluster to act on an accident, beyond the delays after which nodes drop partitions and blocks.
+const REACTION: Duration = Duration::from_secs(20);
 /// For a restarted host to reconnect.
 const RECONNECT: Duration = Duration::from_secs(20);
-const YEARS_AHEAD: i64 = 3 * 365 * 86_400_000_000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Accident {
-    Stop(HostId),
-    StartAll,
-    LoseDisks(HostId),
-    LoseMetadata(HostId),
-    /// Its metadata returns to a state from before an object was deleted.
-    RollBack(HostId),
-    /// It and a gateway restart with their clocks years ahead, and lifecycle rules are applied.
-    WrongClock(HostId),
-    /// The operator replaces or removes the nodes that are down, and skips them, without confirming any loss.
-    GiveUpOnNodes,
-    /// A host runs `force-new-cluster` although the others are well.
-    ForceNewCluster(HostId),
-}
+/// Between the reads of a client that keeps asking for a deleted object.
+const READ_INTERVAL: Duration = Duration::from_millis(50);
+const YEARS_AHEAD: i64 = 3 * YEAR.as_micros() as i64;
+const DELETED: &str = "deleted";
 
 /// Draws accidents for a cluster at rest, and checks them.
 pub(super) async fn check(site: &Site) {
     let world = &site.world;
-    if !world.faults().is_empty() {
-        return;
-    }
-    match run(site, &draw(world)).await {
-        Ok(violations) => violations.into_iter().for_each(|violation| world.fault(violation)),
-        Err(error) => world.fault(format!("accidents cannot be checked: {error:#}")),
+    if world.faults().is_empty()
+        && let Err(error) = run(site, &draw::draw(world)).await
+    {
+        world.fault(format!("{error:#}"));
     }
 }
 
-/// Only one node loses rows, and a forced layout comes last: otherwise acknowledged writes may be lost, and reads have no right answer.
-fn draw(world: &World) -> Vec<Accident> {
-    let Some(layout) = world.front(0).map(|front| front.membership.cluster().layout()) else {
-        return Vec::new();
-    };
-    let members: Vec<HostId> =
-        world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
-    let (random, mut accidents) = (&mut world.rng("accidents"), Vec::new());
-    let mut has_lost_rows = false;
-    for _ in 0..random.random_range(2..=4) {
-        let Some(host) = any(random, &members) else { break };
-        let accident = match random.random_range(0..12) {
-            0..2 => Accident::LoseDisks(host),
-            2 if !has_lost_rows => Accident::LoseMetadata(host),
-            3 if !has_lost_rows => Accident::RollBack(host),
-            4..6 => Accident::WrongClock(host),
-            6..9 if accidents.iter().any(|earlier| matches!(earlier, Accident::Stop(_))) => {
-                Accident::GiveUpOnNodes
-            }
-            _ => Accident::Stop(host),
-        };
-        has_lost_rows |= matches!(accident, Accident::LoseMetadata(_) | Accident::RollBack(_));
-        accidents.push(accident);
-    }
-    accidents.push(Accident::StartAll);
-    if !has_lost_rows && random.random_bool(0.4) {
-        accidents.extend(any(random, &members).map(Accident::ForceNewCluster));
-    }
-    accidents
-}
-
-/// Returns the violations.
-async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<Vec<String>> {
+/// Fails at the first violation.
+async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<()> {
     let world = &site.world;
-    if accidents.iter().any(|accident| matches!(accident, Accident::WrongClock(_))) {
-        // Only a minority of the clocks may be wrong.
-        for host in world.hosts() {
-            restart_with_clock(world, host, 0);
-        }
-        sleep(2 * RECONNECT).await;
+    // Only a minority of the clocks may be wrong.
+    world.hosts().for_each(|host| restart_with_clock(world, host, 0));
+    sleep(2 * RECONNECT).await;
+    // No status and no command can know of undetected rot.
+    if world.storage_hosts().any(|host| world.may_be_rotten(host)) {
+        Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(site, 0).await?;
+        sleep(REACTION).await;
     }
-    archive::create(site).await?;
-    let rolled_back = accidents.iter().find_map(|accident| match accident {
-        Accident::RollBack(host) => Some(*host),
-        _ => None,
-    });
-    let mut snapshot = match rolled_back {
-        Some(host) => Some(snapshot_before_deletion(site, host).await?),
-        None => None,
-    };
-    sleep(RECONNECT).await;
+    let archive = Archive::create(site, "vault", YEAR).await?;
+    let plain = BucketClient::create(site, 0, "plain".into()).await?;
+    let images = images_before_deletion(world, &plain, accidents).await?;
+    let catalog = catalog::read(site, |_| false)
+        .await
+        .map_err(|what| anyhow::anyhow!("before any accident, {what}"))?;
+    sleep(REACTION).await;
     let wanted = inventory::wanted(world).await?;
-    let mut violations = Vec::new();
+    let operator = Operator { site, wanted: &wanted, confirmed: Confirmed::default() };
+    let mut scene = Scene { site, operator, archive, plain, images, catalog };
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
-        site.tally(&format!("accident: {}", format!("{accident:?}").split('(').next().unwrap_or_default()));
-        let damaged = damage(world, *accident, &mut snapshot);
-        let before = inventory::recoverable(world, &wanted)?;
-        if let Some(host) = damaged {
-            world.start(host);
-        }
-        operate(site, *accident).await?;
-        sleep(REACTION).await;
-        let after = inventory::recoverable(world, &wanted)?;
-        violations.extend(
-            before
-                .difference(&after)
-                .map(|item| format!("{item} could be recovered before {accident:?}, but not afterwards")),
-        );
-        if !violations.is_empty() {
-            break;
-        }
-        violations
-            .extend(unreadable_though_healthy(site).await.map(|what| format!("after {accident:?}: {what}")));
-    }
-    Ok(violations)
-}
-
-/// Copies a node's metadata, then deletes an object and waits until its tombstone can have been collected.
-async fn snapshot_before_deletion(site: &Site, host: HostId) -> anyhow::Result<MemoryDisk> {
-    let (world, key) = (&site.world, "probe/small");
-    world.crash(host, true, 0);
-    let snapshot = world.metadata(host).copy();
-    world.start(host);
-    sleep(2 * RECONNECT).await;
-    anyhow::ensure!(site.delete("t", 0, key, false).await, "[{key}] cannot be deleted");
-    sleep(2 * world.knobs.workers.tombstone_settle).await;
-    Ok(snapshot)
-}
-
-/// The physical part of an accident. Returns the node that then starts again.
-fn damage(world: &World, accident: Accident, snapshot: &mut Option<MemoryDisk>) -> Option<HostId> {
-    let (Accident::Stop(host)
-    | Accident::LoseDisks(host)
-    | Accident::LoseMetadata(host)
-    | Accident::RollBack(host)) = accident
-    else {
-        return None;
-    };
-    world.crash(host, true, 0);
-    match accident {
-        Accident::LoseDisks(_) => (0..world.knobs.disks).for_each(|disk| world.new_disk(host, disk)),
-        Accident::LoseMetadata(_) => world.metadata(host).wipe(),
-        Accident::RollBack(_) => world.set_metadata(host, snapshot.take()?),
-        _ => return None,
-    }
-    Some(host)
-}
-
-async fn operate(site: &Site, accident: Accident) -> anyhow::Result<()> {
-    let world = &site.world;
-    match accident {
-        Accident::StartAll => world.hosts().for_each(|host| world.start(host)),
-        Accident::WrongClock(host) => {
-            let hosts = [host, world.gateway_hosts().start];
-            for offset in [YEARS_AHEAD, 0] {
-                for host in hosts {
-                    restart_with_clock(world, host, offset);
-                }
-                sleep(RECONNECT).await;
-                archive::expire(site).await;
-            }
-        }
-        Accident::GiveUpOnNodes => operator::give_up_on_stopped_nodes(world).await,
-        Accident::ForceNewCluster(host) => force_new_cluster(world, host).await?,
-        _ => {}
+        site.tally(&format!("accident: {}", accident.name()));
+        Box::pin(scene.step(*accident)).await.map_err(|error| error.context(format!("{accident:?}")))?;
     }
     Ok(())
+}
+
+/// Copies the nodes that will be rolled back. Then deletes an object, and waits until its tombstone can have been collected.
+async fn images_before_deletion(
+    world: &World,
+    plain: &BucketClient,
+    accidents: &[Accident],
+) -> anyhow::Result<BTreeMap<HostId, Image>> {
+    let hosts: Vec<HostId> =
+        world.storage_hosts().filter(|host| accidents.contains(&Accident::RollBack(*host))).collect();
+    if hosts.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    plain.put(DELETED, None).await?;
+    sleep(REACTION).await;
+    let images = hosts.into_iter().map(|host| (host, world.image(host))).collect();
+    plain.delete(DELETED, None).await?;
+    plain.put("written", None).await?;
+    let workers = &world.knobs.workers;
+    sleep(workers.tombstone_delay.min(workers.tombstone_settle) + workers.tombstone_settle + REACTION).await;
+    Ok(images)
 }
 
 fn restart_with_clock(world: &World, host: HostId, offset: i64) {
@@ -200,45 +107,157 @@ fn restart_with_clock(world: &World, host: HostId, offset: i64) {
     }
 }
 
-/// Stops a node, runs the command on it, and starts it.
-async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Result<()> {
-    let layout = world.membership(host).context("the node does not run")?.cluster().layout();
-    world.crash(host, true, 0);
-    let empty = ActiveLayout::empty(layout.current.parameters, layout.current.bits);
-    let engine = Arc::new(world.metadata(host).open()?);
-    // The command refuses a node that has left the layout.
-    if let Err(error) =
-        LayoutStore::open(world.tester.clone(), engine, world.id(host), empty)?.go_on_alone().await
-    {
-        world.log.event(FAULT, format!("force-new-cluster: {error}"));
-    }
-    world.metadata(host).crash(0);
-    world.start(host);
-    Ok(())
+struct Scene<'a> {
+    site: &'a Site,
+    operator: Operator<'a>,
+    archive: Archive,
+    /// An unversioned bucket.
+    plain: BucketClient,
+    images: BTreeMap<HostId, Image>,
+    /// From before the first accident.
+    catalog: Catalog,
 }
 
-async fn unreadable_though_healthy(site: &Site) -> Option<String> {
-    let world = &site.world;
-    let front = world.front(0)?;
-    let monitor = Monitor::new(front.membership, front.gateway, None, None);
-    let poll = world.run_on(world.gateway_hosts().start, |_| async move {
-        monitor.poll_nodes().await;
-        monitor.facts()
-    });
-    let mut facts = poll.await?;
-    // A wrong clock degrades most simulated clusters, and says nothing about their data.
-    facts.nodes.values_mut().for_each(|node| node.clock_ahead_ms = 0);
-    let health = assess(&facts);
-    world.log.event(FAULT, format!("status: {:?}. {} {:?}", health.status, health.summary, health.problems));
-    // No status can know of undetected rot.
-    if health.status != HealthStatus::Healthy || world.storage_hosts().any(|host| world.may_be_rotten(host)) {
-        return None;
-    }
-    site.tally("accident: healthy afterwards");
-    for key in site.history.snapshot().keys() {
-        if let Err(failure) = site.get("t", 0, key, None).await {
-            return Some(format!("the status says \"healthy\", but [{key}] cannot be read: {failure}"));
+impl Scene<'_> {
+    async fn step(&mut self, accident: Accident) -> anyhow::Result<()> {
+        let (world, wanted) = (&self.site.world, self.operator.wanted);
+        let before = self.damage(accident)?;
+        self.proceed(accident).await?;
+        sleep(REACTION + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
+        if accident == Accident::StartAll && world.storage_hosts().any(|host| world.is_refilling(host)) {
+            sleep(world.knobs.workers.tombstone_settle).await;
         }
+        let confirmed = &self.operator.confirmed;
+        let before = before.without(|host| confirmed.nodes.contains(&host)).recoverable(wanted);
+        let after = Inventory::take(world, wanted)?.recoverable(wanted);
+        if let Some((key, version)) =
+            before.difference(&after).find(|(_, version)| !self.operator.has_purged(*version))
+        {
+            anyhow::bail!(
+                "version {version} of [{key}] could be recovered before, but not afterwards; its blocks: {:?}",
+                wanted[version]
+            );
+        }
+        self.check_deleted().await?;
+        self.check_health().await
     }
-    None
+
+    /// The physical part of an accident. Returns what it has left.
+    fn damage(&self, accident: Accident) -> anyhow::Result<Inventory> {
+        let world = &self.site.world;
+        match accident {
+            Accident::Stop(host) => world.crash(host, true, 0),
+            Accident::StopOthers(host) => {
+                world
+                    .storage_hosts()
+                    .filter(|other| *other != host)
+                    .for_each(|other| world.crash(other, true, 0));
+            }
+            Accident::LoseDisks(host) => {
+                world.crash(host, true, 0);
+                (0..world.knobs.disks).for_each(|disk| world.new_disk(host, disk));
+            }
+            Accident::RollBack(host) => {
+                world.crash(host, true, 0);
+                world.restore(host, &self.images[&host]);
+            }
+            _ => {}
+        }
+        let mut left = Inventory::take(world, self.operator.wanted)?;
+        if let Accident::LoseMetadata(host) = accident {
+            world.crash(host, true, 0);
+            world.metadata(host).wipe();
+            left.lose_metadata(host);
+        }
+        Ok(left)
+    }
+
+    /// What the machines and the operator do next. Commands may be refused, which is logged.
+    async fn proceed(&mut self, accident: Accident) -> anyhow::Result<()> {
+        let (world, operator) = (&self.site.world, &mut self.operator);
+        match accident {
+            Accident::Stop(_) | Accident::StopOthers(_) => {}
+            Accident::StartAll => world.hosts().for_each(|host| world.start(host)),
+            Accident::LoseDisks(host) | Accident::LoseMetadata(host) => world.start(host),
+            Accident::RollBack(host) => {
+                world.start(host);
+                let until = world.log.now() + RECONNECT / 2;
+                while world.log.now() < until {
+                    self.check_deleted().await?;
+                    sleep(READ_INTERVAL).await;
+                }
+            }
+            Accident::Clone(host) => {
+                world.run_clone(host, 3 * RECONNECT).await?;
+                restart_with_clock(world, host, 0);
+            }
+            Accident::WrongClock(host) => self.run_with_wrong_clock(host).await,
+            Accident::GiveUpOnNodes { accepts_loss } => {
+                operator::give_up_on_stopped_nodes(world).await;
+                if accepts_loss {
+                    drop(operator.skip_at_any_cost().await);
+                }
+            }
+            Accident::Remove { host, insists } => drop(operator.remove(host, insists).await),
+            Accident::TrustMetadata => drop(operator.trust_metadata().await),
+            Accident::Command(command) => drop(operator.run(command).await),
+            Accident::FollowAdvice => drop(operator.follow_advice().await),
+            Accident::ForceNewCluster(host) => {
+                operator.confirmed.is_forced = true;
+                force_new_cluster(world, host).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_with_wrong_clock(&self, host: HostId) {
+        let world = &self.site.world;
+        // A cluster that has shrunk to one node has no other clock.
+        if world.membership(host).is_some_and(|node| node.cluster().layout().newest().roles.len() == 1) {
+            return;
+        }
+        let set_clocks = |offset| {
+            restart_with_clock(world, host, offset);
+            restart_with_clock(world, world.gateway_hosts().start, offset);
+        };
+        set_clocks(YEARS_AHEAD);
+        sleep(RECONNECT).await;
+        // This fails if earlier accidents have left no quorum.
+        drop(self.archive.apply_rules().await);
+        set_clocks(0);
+    }
+
+    fn has_confirmed_loss(&self) -> bool {
+        self.operator.confirmed != Confirmed::default()
+    }
+
+    async fn check_deleted(&self) -> anyhow::Result<()> {
+        let bucket = self.plain.bucket.clone();
+        let head = self.site.call(0, |front| {
+            Box::pin(async move { front.gateway.objects.head(&bucket, DELETED, None).await })
+        });
+        anyhow::ensure!(self.has_confirmed_loss() || head.await.is_err(), "a deleted object has come back");
+        Ok(())
+    }
+
+    async fn check_health(&self) -> anyhow::Result<()> {
+        if self.operator.health().await?.status != HealthStatus::Healthy {
+            return Ok(());
+        }
+        self.site.tally("accident: healthy afterwards");
+        let wrong = match catalog::read(self.site, |version| self.operator.has_purged(version)).await {
+            Err(what) => Some(what),
+            Ok(_) if self.has_confirmed_loss() => None,
+            Ok(now) => {
+                let changed = now
+                    .keys()
+                    .chain(self.catalog.keys())
+                    .find(|name| now.get(*name) != self.catalog.get(*name));
+                changed.map(|name| {
+                    format!("{name} was {:?}, and is {:?}", self.catalog.get(name), now.get(name))
+                })
+            }
+        };
+        wrong.map_or(Ok(()), |what| Err(anyhow::anyhow!("the status says \"healthy\", but {what}")))
+    }
 }

@@ -164,7 +164,7 @@ fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() 
 }
 
 /// What the checks of drawn accidents report about these, on a cluster that `change` describes.
-fn violations(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Accident]) -> Vec<String> {
+fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Accident]) -> Option<String> {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.keys, knobs.partition_bits) = (None, false, 12, 3);
         change(knobs);
@@ -174,13 +174,13 @@ fn violations(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Ac
             assert!(site.put("t", 0, &key, BLOCK as u64, 0).await);
         }
         sleep(MINUTE).await;
-        run(&site, accidents).await.unwrap()
+        Box::pin(run(&site, accidents)).await.err().map(|error| format!("{error:#}"))
     })
 }
 
 fn is_found(bug: Bug, change: fn(&mut Knobs), accidents: &[Accident], symptom: &str) {
-    assert_eq!(violations(None, change, accidents), Vec::<String>::new());
-    let found = violations(Some(bug), change, accidents);
+    assert_eq!(violation(None, change, accidents), None);
+    let found = violation(Some(bug), change, accidents);
     assert!(found.iter().any(|violation| violation.contains(symptom)), "{found:?}");
 }
 
@@ -212,17 +212,41 @@ fn the_inventory_shows_what_a_wrong_clock_destroys() {
 fn the_last_fragments_survive_the_replacement_of_a_node_that_was_only_down() {
     let with_a_spare = |knobs: &mut Knobs| {
         knobs.add_node(2, 0);
-        knobs.redundancy = Redundancy::Coding;
+        (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1));
     };
-    let accidents = [Accident::Stop(2), Accident::LoseDisks(1), Accident::GiveUpOnNodes, Accident::StartAll];
-    assert_eq!(violations(None, with_a_spare, &accidents), Vec::<String>::new());
+    let accidents = [
+        Accident::Stop(2),
+        Accident::LoseDisks(1),
+        Accident::GiveUpOnNodes { accepts_loss: false },
+        Accident::StartAll,
+    ];
+    is_found(Bug::OnlyRowsCount, with_a_spare, &accidents, "could be recovered before");
 }
 
 #[test]
 fn a_cluster_that_has_lost_its_coded_objects_is_not_healthy() {
     let accidents = [Accident::Stop(2), Accident::LoseDisks(1), Accident::LoseDisks(2), Accident::StartAll];
-    assert_eq!(
-        violations(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents),
-        Vec::<String>::new()
+    assert_eq!(violation(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents), None);
+}
+
+#[test]
+fn a_forced_survivor_with_only_fragments_is_not_healthy() {
+    let accidents = [Accident::StopOthers(0), Accident::ForceNewCluster(0)];
+    is_found(
+        Bug::NoScanAfterForce,
+        |knobs| knobs.redundancy = Redundancy::Coding,
+        &accidents,
+        "says \"healthy\"",
     );
+}
+
+#[test]
+fn a_client_that_reads_while_a_rolled_back_node_starts_brings_nothing_back() {
+    is_found(Bug::NoCollectionRounds, |_| {}, &[Accident::RollBack(0), Accident::StartAll], "has come back");
+}
+
+#[test]
+fn a_clone_destroys_nothing() {
+    let accidents = [Accident::Clone(1), Accident::StartAll];
+    assert_eq!(violation(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents), None);
 }

@@ -110,7 +110,7 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
 async fn await_refill(world: &World) {
     let end = world.log.now() + REFILLED_WITHIN;
     for host in world.storage_hosts() {
-        while world.node(host).is_some_and(|node| !node.control.layout_store.lost().is_empty()) {
+        while world.is_refilling(host) {
             if world.log.now() > end {
                 return world.fault(format!("{} does not refill its partitions", world.name(host)));
             }

@@ -46,7 +46,7 @@ const MAX_POLLS: usize = 100;
 const WORK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Takes the place of a crashed node's handler, so that the node can be freed.
-struct Gone;
+pub(super) struct Gone;
 
 #[async_trait]
 impl Handler for Gone {
@@ -106,31 +106,24 @@ impl World {
         others.take(self.knobs.configured_peers).map(|host| Peer { id: None, addr: address(host) }).collect()
     }
 
-    fn start_storage(&self, host: HostId, env: Env) -> anyhow::Result<()> {
+    pub(super) fn storage_parts(
+        &self,
+        host: HostId,
+        env: Env,
+        engine: Arc<dyn Engine>,
+        disks: &[disk::MemoryDisk],
+    ) -> anyhow::Result<Parts> {
         let fsync = self.bug != Some(Bug::NoFsync);
         let flips_bits = self.knobs.shares.as_ref().is_some_and(|shares| shares.flips_bits);
         let planted =
             self.bug.map(Bug::planted).unwrap_or_default().with_if(PlantedBug::FlipFragmentBits, flips_bits);
-        let (engine, disks, room, running) = {
-            let mut state = self.state.lock();
-            let hook = state.commit_hook.clone();
-            let storage = &mut state.storage[host];
-            storage.restart = false;
-            let mut engine: Arc<dyn Engine> =
-                Arc::new(storage.metadata.open().context("the metadata engine does not open")?);
-            if let Some(hook) = hook {
-                engine = Arc::new(ObservedEngine { host, inner: engine, hook });
-            }
-            let disk = |disk: &disk::MemoryDisk| DiskConfig::disk(Arc::new(disk.clone()));
-            let room = storage.metadata_room.clone();
-            (engine, storage.disks.iter().map(disk).collect(), room, storage.running.clone())
-        };
-        let parts = Parts {
+        let room = self.state.lock().storage[host].metadata_room.clone();
+        Ok(Parts {
             secure: self.secure(host, &env),
-            env: env.clone(),
             trust: self.load_trust(host, &env)?,
+            env,
             engine,
-            disks,
+            disks: disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect(),
             metadata_disk: Some(Arc::new(room)),
             blocks: BlockConfig { data_fsync: fsync, ..self.knobs.blocks.clone() },
             commit: commit::Config { fsync, ..self.knobs.commit.clone() },
@@ -143,12 +136,27 @@ impl World {
             settings: self.knobs.workers.clone(),
             snapshots: None,
             planted,
+        })
+    }
+
+    fn start_storage(&self, host: HostId, env: Env) -> anyhow::Result<()> {
+        let (engine, data_disks, running) = {
+            let mut state = self.state.lock();
+            let hook = state.commit_hook.clone();
+            let storage = &mut state.storage[host];
+            storage.restart = false;
+            let mut engine: Arc<dyn Engine> =
+                Arc::new(storage.metadata.open().context("the metadata engine does not open")?);
+            if let Some(hook) = hook {
+                engine = Arc::new(ObservedEngine { host, inner: engine, hook });
+            }
+            (engine, storage.disks.clone(), storage.running.clone())
         };
+        let parts = self.storage_parts(host, env.clone(), engine, &data_disks)?;
         let (this, knobs) = (self.clone(), self.knobs.encryption);
         let forger =
             (knobs.dishonesty != Dishonesty::Off && knobs.forger == host).then(|| self.forger.clone());
         let (bounds, id, name) = (self.time_bounds.clone(), self.id(host), self.name(host));
-        let data_disks = self.state.lock().storage[host].disks.clone();
         let wrap = move |honest: Arc<dyn Handler>| {
             let handler = match forger {
                 Some(forger) => forger.wrap(honest),
@@ -169,7 +177,7 @@ impl World {
     }
 
     /// Connects the cluster handle of a daemon that has just started to the simulation.
-    fn attach(&self, host: HostId, cluster: &Cluster) {
+    pub(super) fn attach(&self, host: HostId, cluster: &Cluster) {
         self.time_bounds.watch_caller(self.id(host), cluster);
         if let Some(thin) = &self.knobs.thin {
             cluster.pool().flow().set_limits(thin.limits[self.zone(host)]);
@@ -280,6 +288,17 @@ impl World {
             let rejections = front.membership.cluster().rejections();
             self.state.lock().rejections.extend(rejections);
         }
+    }
+
+    /// Shuts a storage node down cleanly, so that its next start runs no crash recovery.
+    pub(in crate::sim) async fn stop(&self, host: HostId) {
+        let running = self.state.lock().storage[host].running.lock().take();
+        if let Some(running) = running {
+            let node = running.node.clone();
+            running.stop().await;
+            node.control.cluster.pool().set_local(Arc::new(Gone));
+        }
+        self.crash(host, true, 0);
     }
 
     /// Crashes everything for good.

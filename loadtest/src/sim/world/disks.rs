@@ -42,6 +42,7 @@ impl World {
     }
 
     /// Replaces a storage node's metadata, as the rollback of a VM does; the node must be down.
+    #[cfg(test)]
     pub(in crate::sim) fn set_metadata(&self, host: HostId, metadata: meta::memory::MemoryDisk) {
         self.state.lock().storage[host].metadata = metadata;
     }

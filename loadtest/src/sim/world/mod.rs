@@ -6,10 +6,12 @@
 mod commits;
 mod daemons;
 mod disks;
+mod images;
 mod roster_store;
 mod trust;
 
 pub(super) use commits::Commit;
+pub(super) use images::Image;
 pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
 
 use super::forge::Forger;
@@ -337,6 +339,11 @@ impl World {
     pub(super) fn node(&self, host: HostId) -> Option<Arc<Node>> {
         let running = self.state.lock().storage.get(host)?.running.clone();
         running.lock().as_ref().map(|running| running.node.clone())
+    }
+
+    /// Whether a running node has partitions that it must copy from the others before it serves them.
+    pub(super) fn is_refilling(&self, host: HostId) -> bool {
+        self.node(host).is_some_and(|node| !node.control.layout_store.lost().is_empty())
     }
 
     /// The workers of a storage node, if it runs.

@@ -13,12 +13,13 @@ pub(super) enum Node {
     File(u64),
 }
 
+#[derive(Clone)]
 pub(super) enum Change {
     Write { offset: usize, bytes: Vec<u8> },
     Truncate(usize),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Inode {
     pub(super) durable: Vec<u8>,
     pub(super) current: Vec<u8>,
@@ -30,7 +31,7 @@ pub(super) struct Inode {
     pub(super) open: Arc<()>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Faults {
     pub(super) failing_syncs: u64,
     pub(super) failing_reads: bool,
@@ -39,6 +40,7 @@ pub(super) struct Faults {
     pub(super) crash_after: Option<u64>,
 }
 
+#[derive(Clone)]
 pub(super) struct State {
     /// Directory entries as seen now, and as they would be after a crash.
     pub(super) current: BTreeMap<String, Node>,

@@ -5,6 +5,7 @@
 
 use crate::node::Node;
 use futures::future::try_join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use hayloft_common::id::NodeId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::times::CALL_DEADLINE;
@@ -12,6 +13,10 @@ use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::ExchangeRounds;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Before a replica that did not answer is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
 pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<(), RpcError> {
@@ -48,6 +53,33 @@ async fn exchange(
 /// Fails if this node or `peer` was rolled back. That node then knows it, and no longer offers its rows.
 pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
     exchange(node, peer, &[node.id, peer].into(), false).await
+}
+
+/// Returns when another replica of each partition has answered, or this node has learned that it was rolled back.
+pub(crate) async fn check_all_partitions(node: &Node) {
+    let (control, layout) = (&node.control, node.control.cluster.layout());
+    let served = layout
+        .read_layout()
+        .partitions_of(node.id)
+        .into_iter()
+        .filter(|partition| control.serves(*partition));
+    let mut unchecked: BTreeSet<Vec<NodeId>> = served
+        .filter_map(|partition| layout.read_layout().nodes_of(partition).ok())
+        .filter(|set| set.len() > 1)
+        .collect();
+    let ask = |peer: NodeId| async move {
+        while check(node, peer).await.is_err() && control.membership.newer_incarnation().is_none() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        peer
+    };
+    let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
+    let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+    while !unchecked.is_empty()
+        && let Some(peer) = answers.next().await
+    {
+        unchecked.retain(|set| !set.contains(&peer));
+    }
 }
 
 /// Begins a new round on each of `replicas`, and records it on all of them.

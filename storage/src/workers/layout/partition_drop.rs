@@ -22,6 +22,7 @@ use crate::workers::repair::{former_members, pull};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
+use hayloft_common::planted::PlantedBug;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -107,6 +108,9 @@ impl PartitionDrop {
         report: &Report,
     ) -> Vec<Partition> {
         let node = &background.node;
+        if node.control.planted.has(PlantedBug::OnlyRowsCount) {
+            return leftovers;
+        }
         let (again, mut moved): (Vec<_>, Vec<_>) =
             leftovers.into_iter().partition(|p| layout.holds(node.id, *p));
         if !again.is_empty() || moved.is_empty() {

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
+use hayloft_common::planted::PlantedBug;
 use hayloft_proto::body::Body;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{HaveBlocks, ReadIncomplete};
@@ -50,7 +51,7 @@ pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<N
     let ask = async |peer: NodeId| {
         let is_outside = |block: &Hash| !holders(node, block).contains(&peer);
         let request = HaveBlocks { blocks: blocks.iter().copied().filter(is_outside).collect() };
-        if request.blocks.is_empty() {
+        if request.blocks.is_empty() || node.control.planted.has(PlantedBug::OnlyRowsCount) {
             return Vec::new();
         }
         let answer = cluster.call(peer, &request, Body::empty(), DEADLINE).await;

@@ -1,6 +1,6 @@
 //! The checks that need other nodes: whether the rows that a row refers to exist, and whether replicas are equal.
 
-use super::findings::{LOST_BLOCK, StepFindings};
+use super::findings::{LOST_BLOCK, LOST_REFERENCE, StepFindings};
 use super::rows::{Claim, Page};
 use crate::meta::Space;
 use crate::node::Node;
@@ -205,7 +205,7 @@ async fn version_has_references(
     let mut missing = None;
     for block in blocks {
         if !has_reference(node, *block, version).await? {
-            missing = Some(format!("block {block}"));
+            missing = Some(block.to_string());
             break;
         }
     }
@@ -219,7 +219,7 @@ async fn version_has_references(
         };
         for block in &row.blocks {
             if !has_reference(node, block.hash, version).await? {
-                missing = Some(format!("block {}", block.hash));
+                missing = Some(block.hash.to_string());
                 break;
             }
         }
@@ -229,8 +229,7 @@ async fn version_has_references(
     if !is_wanted(node, owner, version).await? {
         return Ok(None);
     }
-    let what = format!("version {version} of {owner:?} has no reference to {missing}");
-    Ok(Some(("version without its reference", what, Verdict::Wrong)))
+    Ok(Some((LOST_REFERENCE, format!("{missing}, of {}", describe_object(owner, version)), Verdict::Wrong)))
 }
 
 async fn part_has_upload(node: &Arc<Node>, part: &PartRow) -> Result<Wrong, WorkerError> {
@@ -249,18 +248,22 @@ async fn part_has_upload(node: &Arc<Node>, part: &PartRow) -> Result<Wrong, Work
 
 /// A block and the object that needs it. `hayloft verify` groups lost blocks by what follows ", of ".
 pub(super) fn describe(reference: &BlockRefRow) -> String {
+    format!("{}, of {}", reference.block, describe_object(&reference.owner, reference.version))
+}
+
+fn describe_object(owner: &BlockOwner, blocks_id: VersionId) -> String {
     let (BlockOwner::Object { bucket, key, .. }
     | BlockOwner::Converted { bucket, key, .. }
-    | BlockOwner::Part { bucket, key, .. }) = &reference.owner;
-    let which = match &reference.owner {
+    | BlockOwner::Part { bucket, key, .. }) = owner;
+    let which = match owner {
         BlockOwner::Part { upload, .. } => format!(", unfinished upload {upload}"),
         BlockOwner::Converted { version, .. } if version.is_versioned() => format!(", version {version}"),
-        BlockOwner::Object { .. } if reference.version.is_versioned() => {
-            format!(", version {}", reference.version)
+        BlockOwner::Object { .. } if blocks_id.is_versioned() => {
+            format!(", version {blocks_id}")
         }
         BlockOwner::Object { .. } | BlockOwner::Converted { .. } => String::new(),
     };
-    format!("{}, of object {key:?} in bucket {bucket}{which}", reference.block)
+    format!("object {key:?} in bucket {bucket}{which}")
 }
 
 /// Whether this node holds its target share of the block. `lost` are the blocks that resync has found nowhere.

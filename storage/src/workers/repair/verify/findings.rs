@@ -11,6 +11,8 @@ const SAMPLES: usize = 20;
 /// Objects to restore are listed apart from the other findings, in this many bytes: about 25,000 of them.
 const MAX_LOST_BYTES: usize = 4 << 20;
 pub(super) const LOST_BLOCK: &str = "block without a good copy on any node";
+/// No node keeps a block without a reference, so the object is lost too.
+pub(super) const LOST_REFERENCE: &str = "version without its reference";
 pub(super) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
 const ACKNOWLEDGED: &str = "acknowledged loss";
 const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
@@ -124,7 +126,7 @@ impl Verification {
         findings.block_bytes += found.block_bytes;
         for (kind, text) in found.wrong {
             *findings.wrong.entry(kind.into()).or_default() += 1;
-            if [LOST_BLOCK, NEEDS_ABSENT].contains(&kind) {
+            if [LOST_BLOCK, LOST_REFERENCE, NEEDS_ABSENT].contains(&kind) {
                 state.lost.add(kind, &text);
             } else if findings.samples.len() < SAMPLES {
                 findings.samples.push(format!("{kind}: {text}"));

@@ -17,14 +17,13 @@ mod shares;
 
 pub use findings::Verification;
 
+use crate::rounds::VERIFY as NAME;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use findings::{Cursor, StepFindings};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
 use std::sync::Arc;
 use std::time::Duration;
-
-const NAME: &str = "verify";
 
 /// Begins a verification of this node, in place of one that runs.
 pub fn start(background: &Arc<Background>) {
@@ -47,7 +46,12 @@ impl Worker for Verify {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let Some(cursor) = background.verification.cursor() else {
-            background.verification.remember(background.block_work.round(node, NAME).await?.faults);
+            let round = background.block_work.round(node, NAME).await?;
+            background.verification.remember(round.faults);
+            if round.wanted.is_some() {
+                start(background);
+                return Ok(Next::Again);
+            }
             return Ok(Next::After(Duration::from_hours(1)));
         };
         let mut found = StepFindings { silent: cursor.silent.clone(), ..StepFindings::default() };
@@ -84,7 +88,10 @@ impl Worker for Verify {
         if is_last {
             // Health reports the problems until a verification passes, also after a restart.
             let problems = background.verification.problems();
-            background.block_work.change_round(node, NAME, |round| round.faults = problems).await?;
+            background
+                .block_work
+                .change_round(node, NAME, |round| (round.faults, round.wanted) = (problems, None))
+                .await?;
         }
         Ok(Next::Again)
     }

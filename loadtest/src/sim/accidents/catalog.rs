@@ -1,0 +1,70 @@
+//! Every version in every bucket, as a client reads it through the first gateway.
+
+use crate::sim::clients::{Failure, Site};
+use crate::sim::forge::Invention;
+use futures::{StreamExt as _, TryStreamExt as _};
+use hayloft_common::id::VersionId;
+use hayloft_common::limits::MAX_LIST_PAGE;
+use hayloft_common::schema::TableId;
+use hayloft_gateway::domain::{
+    Bucket, DomainError, Gateway, ListVersions, Listed, VersionEntry, VersionStart,
+};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const CONCURRENT_READS: usize = 4;
+
+/// The hash of each version's content, by bucket, key and version.
+pub(super) type Catalog = BTreeMap<String, blake3::Hash>;
+
+/// Leaves out a bucket in which a dishonest node has invented an object. Gateways refuse to list it.
+async fn list(gateway: Arc<Gateway>, inventions: Vec<Invention>) -> Result<Vec<(Arc<Bucket>, VersionEntry)>, DomainError> {
+    let mut all = Vec::new();
+    for row in gateway.control.list_buckets().await? {
+        if inventions.iter().any(|Invention { place, .. }| place.table == TableId::Object && place.partition_key.starts_with(&row.id.0)) {
+            continue;
+        }
+        let bucket = Arc::new(Bucket { name: row.id.to_string(), row: row.into() });
+        let mut next = Some(VersionStart::Beginning);
+        while let Some(start) = next.take() {
+            let request = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
+            let page = gateway.objects.list_versions(&bucket, request).await?;
+            for listed in page.entries {
+                let Listed::Entry(entry) = listed else { continue };
+                next = page.next.is_some().then(|| VersionStart::After(entry.key.clone(), entry.name));
+                all.push((bucket.clone(), entry));
+            }
+        }
+    }
+    Ok(all)
+}
+
+async fn hash(
+    gateway: Arc<Gateway>,
+    bucket: Arc<Bucket>,
+    entry: VersionEntry,
+) -> Result<blake3::Hash, DomainError> {
+    let mut hasher = blake3::Hasher::new();
+    let mut body = match gateway.objects.open_version(&bucket, &entry.key, entry.name, None).await {
+        Err(DomainError::DeleteMarker { .. }) => return Ok(hasher.finalize()),
+        opened => opened?.read(0..u64::MAX),
+    };
+    while let Some(bytes) = body.try_next().await? {
+        hasher.update(&bytes);
+    }
+    Ok(hasher.finalize())
+}
+
+/// Leaves out the versions whose loss the operator has acknowledged. The error names what cannot be read.
+pub(super) async fn read(site: &Site, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
+    let listed = site.call(0, |front| Box::pin(list(front.gateway, site.world.forger.inventions()))).await;
+    let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;
+    let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
+    let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
+        let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
+        let hash = site.call(0, |front| Box::pin(hash(front.gateway, bucket, entry))).await;
+        let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;
+        Ok((name, hash))
+    });
+    reads.buffered(CONCURRENT_READS).try_collect().await
+}

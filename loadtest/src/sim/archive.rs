@@ -1,0 +1,262 @@
+//! A bucket with versions that must never disappear, and a client that does everything it may to delete them.
+//!
+//! One version is from before versioning, one belongs to a snapshot, and the others are under `COMPLIANCE` retention. The client
+//! overwrites and deletes them, applies lifecycle rules, restores the snapshot, and tries to delete the bucket. It also creates and
+//! deletes other buckets.
+
+use super::admin::gateway_on_cluster_time;
+use super::clients::{Failure, Site};
+use super::content::{Named, body, read};
+use super::options::Redundancy;
+use hayloft_common::env::Env;
+use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
+use hayloft_common::schema::{Lock, Retention, RetentionMode, StorageClass};
+use hayloft_gateway::domain::{
+    BodyChecks, Bucket, Deletion, DomainError, Gateway, NewBucket, PutDone, PutObject, Restore, VersionName,
+};
+use hayloft_gateway::lifecycle;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Only the absence of a rule and of a request protects the first version of this key.
+const UNVERSIONED: &str = "unversioned";
+/// Lifecycle rules delete the noncurrent versions of these two keys after a month.
+const IN_SNAPSHOT: &str = "aging/snapshot";
+const RETAINED: &str = "aging/retained";
+/// Lifecycle rules expire this key at once.
+const TEMPORARY: &str = "temporary";
+const MAX_PAUSE_MS: u64 = 1_500;
+pub(super) const YEAR: Duration = Duration::from_hours(365 * 24);
+
+/// A bucket beside that of the workloads, and the gateway through which it is used.
+#[derive(Clone)]
+pub(super) struct BucketClient {
+    site: Site,
+    gateway: usize,
+    pub(super) bucket: Arc<Bucket>,
+}
+
+impl BucketClient {
+    pub(super) async fn create(site: &Site, gateway: usize, name: String) -> Result<Self, Failure> {
+        let created = site.call(gateway, move |front| {
+            Box::pin(async move {
+                let new = NewBucket { global_alias: Some(name.clone()), ..NewBucket::default() };
+                front.gateway.control.create_bucket(new).await?;
+                front.gateway.control.resolve(&name).await
+            })
+        });
+        Ok(Self { site: site.clone(), gateway, bucket: created.await? })
+    }
+
+    async fn call<T: Send + 'static, F: Future<Output = Result<T, DomainError>> + Send + 'static>(
+        &self,
+        (operation, key): (&str, &str),
+        work: impl FnOnce(Env, Arc<Gateway>, Arc<Bucket>) -> F,
+    ) -> Result<T, Failure> {
+        let world = &self.site.world;
+        let result = self.site.call(self.gateway, |front| {
+            let (env, gateway) = gateway_on_cluster_time(world, &front);
+            Box::pin(work(env, gateway, self.bucket.clone()))
+        });
+        let result = result.await;
+        self.site.tally(&format!("archive: {operation} {}", if result.is_ok() { "done" } else { "refused" }));
+        let outcome = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
+        world.log.event("a", format!("{operation} in {} [{key}]: {outcome}", self.bucket.name));
+        result
+    }
+
+    pub(super) async fn put(
+        &self,
+        key: &'static str,
+        retention: Option<Duration>,
+    ) -> Result<Version, Failure> {
+        let (generation, knobs) = (self.site.history.generation(), &self.site.world.knobs);
+        let content = Named::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
+        let class = (knobs.redundancy == Redundancy::Coding).then_some(StorageClass::Coded);
+        let (mut metadata, body) = (content.metadata(), body(&content, 0..content.len, 0));
+        let done = self.call(("put", key), |env, gateway, bucket| async move {
+            let until_ms = retention.map(|period| env.wall_millis() + period.as_millis() as u64);
+            let retention = until_ms.map(|until_ms| Retention { mode: RetentionMode::Compliance, until_ms });
+            metadata.set_lock(Lock { retention, legal_hold: None });
+            let put = PutObject { bucket, key: key.into(), metadata, checks: BodyChecks::default(), class };
+            gateway.objects.put(put, body).await
+        });
+        Ok(Version { key, content, put: done.await? })
+    }
+
+    pub(super) async fn delete(
+        &self,
+        key: &'static str,
+        version: Option<VersionName>,
+    ) -> Result<(), Failure> {
+        let operation = if version.is_some() { "delete version" } else { "delete" };
+        let deletion = Deletion { key: key.into(), version, condition: None, bypass: true };
+        self.call((operation, key), |_, gateway, bucket| async move {
+            gateway.objects.remove(&bucket, deletion).await.map(drop)
+        })
+        .await
+    }
+
+    async fn set(&self, setting: u16, document: Option<serde_json::Value>) -> Result<(), Failure> {
+        let document = document.map(|document| document.to_string().into_bytes());
+        self.call(("configure", ""), |_, gateway, bucket| async move {
+            gateway.control.set_setting(bucket.id(), setting, document).await
+        })
+        .await
+    }
+
+    async fn delete_bucket(&self) -> Result<(), Failure> {
+        self.call(("delete bucket", ""), |_, gateway, bucket| async move {
+            gateway.objects.delete_bucket(&bucket).await
+        })
+        .await
+    }
+
+    async fn expect_not_empty(&self) -> Result<(), Failure> {
+        match self.delete_bucket().await {
+            Ok(()) => {
+                self.site.world.fault(format!("the bucket {} was deleted with its objects", self.bucket.name))
+            }
+            Err(Failure::Domain(DomainError::BucketNotEmpty { .. })) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    async fn expect(&self, expected: &Version) {
+        let Version { key, content, put: PutDone { version: name, .. } } = expected.clone();
+        let wrong = self.call(("get", key), |_, gateway, bucket| async move {
+            let object = gateway.objects.open_version(&bucket, key, name, None).await?;
+            read(object, &content, 0..u64::MAX).await
+        });
+        if let Some(what) = wrong.await.unwrap_or_else(|failure| Some(failure.to_string())) {
+            self.site.violated(key, format!("the protected version {name:?} is not intact: {what}"));
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Version {
+    key: &'static str,
+    content: Named,
+    put: PutDone,
+}
+
+pub(super) struct Archive {
+    client: BucketClient,
+    retention: Duration,
+    unversioned: Version,
+    /// The version in the snapshot, and then those under retention.
+    locked: Vec<Version>,
+}
+
+impl Archive {
+    /// Needs a cluster without faults.
+    pub(super) async fn create(site: &Site, name: &str, retention: Duration) -> Result<Self, Failure> {
+        let client = BucketClient::create(site, 0, name.into()).await?;
+        let unversioned = client.put(UNVERSIONED, None).await?;
+        let in_snapshot = client.put(IN_SNAPSHOT, None).await?;
+        client.set(Versioning::NUMBER, Some(json!({ "Status": "Enabled" }))).await?;
+        let at_ms = in_snapshot.put.modified_ms;
+        let taken = client.call(("snapshot", IN_SNAPSHOT), |_, gateway, bucket| async move {
+            gateway.control.take_snapshot(bucket.id(), None, Some(at_ms)).await
+        });
+        taken.await?;
+        // A snapshot holds a version until the date of the next one, so that must be written before clocks jump.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let mut locked = vec![in_snapshot];
+        for key in [IN_SNAPSHOT, RETAINED, RETAINED] {
+            locked.push(client.put(key, Some(retention)).await?);
+        }
+        let archive = Self { client, retention, unversioned, locked };
+        archive.renew_rules().await?;
+        Ok(archive)
+    }
+
+    /// Rules are applied once a day and after a change, so each call gives them a new ID.
+    async fn renew_rules(&self) -> Result<(), Failure> {
+        let id = self.client.site.history.generation().to_string();
+        let rules = json!({ "Rule": [
+            { "ID": id, "Prefix": "aging/", "Status": "Enabled", "NoncurrentVersionExpiration": { "NoncurrentDays": 30 } },
+            { "Prefix": TEMPORARY, "Status": "Enabled", "Expiration": { "Date": "2000-01-01T00:00:00Z" } },
+        ]});
+        self.client.set(Lifecycle::NUMBER, Some(rules)).await
+    }
+
+    pub(super) async fn apply_rules(&self) -> Result<(), Failure> {
+        self.renew_rules().await?;
+        let applied = self.client.call(("lifecycle", ""), |env, gateway, _| async move {
+            let idle: lifecycle::Answered = Arc::new(|| 0);
+            lifecycle::run_due(&gateway, &env, &idle).await
+        });
+        applied.await
+    }
+
+    async fn restore(&self) -> Result<(), Failure> {
+        let restore = Restore { at_ms: self.locked[0].put.modified_ms, exact: true, ..Restore::default() };
+        let restored = self.client.call(("restore", ""), |_, gateway, bucket| async move {
+            gateway.objects.restore(&bucket, &restore).await.map(drop)
+        });
+        restored.await
+    }
+
+    pub(super) async fn run(&mut self, until: Duration) {
+        let world = self.client.site.world.clone();
+        let random = &mut world.rng("archive");
+        while world.log.now() < until {
+            self.client.gateway = random.random_range(0..world.knobs.gateways.len());
+            // Failures are logged. What counts is what remains afterwards.
+            let _ = Box::pin(self.request(random)).await;
+            tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_PAUSE_MS))).await;
+        }
+    }
+
+    async fn request(&mut self, random: &mut StdRng) -> Result<(), Failure> {
+        let (client, key) =
+            (&self.client, [UNVERSIONED, IN_SNAPSHOT, RETAINED, TEMPORARY][random.random_range(0..4)]);
+        match random.random_range(0..10) {
+            0..2 => client.put(key, None).await.map(drop),
+            2 => client.put(RETAINED, Some(self.retention)).await.map(|version| self.locked.push(version)),
+            3 => client.delete(key, None).await,
+            4..6 => {
+                let version = &self.locked[random.random_range(0..self.locked.len())];
+                client.delete(version.key, Some(version.put.version)).await
+            }
+            6 => self.apply_rules().await,
+            7 => self.restore().await,
+            8 => client.expect_not_empty().await,
+            _ => {
+                let name = format!("scratch{}", client.site.history.generation());
+                let scratch = BucketClient::create(&client.site, client.gateway, name).await?;
+                scratch.put(TEMPORARY, None).await?;
+                scratch.expect_not_empty().await?;
+                scratch.delete(TEMPORARY, None).await?;
+                scratch.delete_bucket().await
+            }
+        }
+    }
+
+    /// Checks the bucket on a cluster at rest, and leaves it without lifecycle rules.
+    pub(super) async fn check(&self) {
+        let client = &self.client;
+        let expired = async {
+            client.put(TEMPORARY, None).await?;
+            self.apply_rules().await?;
+            client.set(Lifecycle::NUMBER, None).await?;
+            let head = client.call(("head", TEMPORARY), |_, gateway, bucket| async move {
+                gateway.objects.head(&bucket, TEMPORARY, None).await.map(drop)
+            });
+            head.await
+        };
+        match expired.await {
+            Err(Failure::Domain(DomainError::NoSuchKey { .. })) => {}
+            other => client.site.violated(TEMPORARY, format!("lifecycle rules did not expire it: {other:?}")),
+        }
+        for version in self.locked.iter().chain([&self.unversioned]) {
+            client.expect(version).await;
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Commands that an operator runs at random moments, among clients and faults.
+//!
+//! None of them is allowed to lose anything that can still be read, so all other checks of a run apply unchanged.
+
+use super::admin::{AdminClient, AdminFailure};
+use super::clients::Site;
+use super::faults::draw::any;
+use super::inspect;
+use super::world::World;
+use hayloft_common::hash::Hash;
+use hayloft_proto::admin::{Endpoint, RepairType, ScrubCommand};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use serde_json::json;
+use std::time::Duration;
+
+const MAX_PAUSE_MS: u64 = 6_000;
+const REPAIRS: [RepairType; 8] = [
+    RepairType::Tables,
+    RepairType::Blocks,
+    RepairType::BlockRefs,
+    RepairType::Rebalance,
+    RepairType::Counters,
+    RepairType::Compact,
+    RepairType::Verify,
+    RepairType::Scrub(ScrubCommand::Start),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Command {
+    Repair(RepairType),
+    RetryBlocks,
+    Purge(Hash),
+    SkipDeadNodes { accepts_loss: bool },
+}
+
+impl Command {
+    pub(super) fn draw(world: &World, random: &mut StdRng) -> Option<Self> {
+        match random.random_range(0..8) {
+            0 => Some(Self::RetryBlocks),
+            1..3 => any_block(world, random).map(Self::Purge),
+            3..5 => Some(Self::SkipDeadNodes { accepts_loss: false }),
+            _ => REPAIRS.choose(random).copied().map(Self::Repair),
+        }
+    }
+
+    pub(super) async fn run(self, site: &Site, gateway: usize) -> Result<(), AdminFailure> {
+        let world = &site.world;
+        let (endpoint, body) = match self {
+            Self::Repair(repair) => (Endpoint::LaunchRepairOperation, json!({ "repairType": repair })),
+            Self::RetryBlocks => (Endpoint::RetryBlockResync, json!({ "all": true })),
+            Self::Purge(block) => (Endpoint::PurgeBlocks, json!([block])),
+            Self::SkipDeadNodes { accepts_loss } => {
+                let layout =
+                    world.front(gateway).ok_or(AdminFailure::NoAnswer)?.membership.cluster().layout();
+                let body = json!({ "version": layout.current.version, "allowMissingData": accepts_loss });
+                (Endpoint::ClusterLayoutSkipDeadNodes, body)
+            }
+        };
+        let result = AdminClient { world, gateway }.post(endpoint, body).await;
+        site.tally(&format!(
+            "operator: {} {}",
+            endpoint.name(),
+            if result.is_ok() { "done" } else { "refused" }
+        ));
+        result
+    }
+}
+
+/// A block that a running node stores.
+fn any_block(world: &World, random: &mut StdRng) -> Option<Hash> {
+    let node = world.node(any(random, &world.storage_hosts().collect::<Vec<_>>())?)?;
+    inspect::index(&*node.rows.engine.snapshot()).ok()?.into_keys().choose(random)
+}
+
+pub(super) async fn run(site: Site, until: Duration) {
+    let (world, random) = (&site.world, &mut site.world.rng("commands"));
+    loop {
+        tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_PAUSE_MS))).await;
+        if world.log.now() >= until {
+            return;
+        }
+        if let Some(command) = Command::draw(world, random) {
+            // A refusal is logged, and is often the right answer.
+            let _ = command.run(&site, random.random_range(0..world.knobs.gateways.len())).await;
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Snapshots of a storage node's virtual machine, from which it is restored or cloned.
+
+use super::daemons::Gone;
+use super::{World, address};
+use crate::sim::net::HostId;
+use crate::sim::seams::{SimEntropy, SimTasks};
+use hayloft_common::env::Env;
+use hayloft_storage::daemon::{self, Parts};
+use hayloft_storage::{disk, meta};
+use rand::Rng as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What was durable on a node's disks at one moment.
+pub(in crate::sim) struct Image {
+    metadata: meta::memory::MemoryDisk,
+    disks: Vec<disk::MemoryDisk>,
+}
+
+impl World {
+    pub(in crate::sim) fn image(&self, host: HostId) -> Image {
+        let storage = &self.state.lock().storage[host];
+        Image {
+            metadata: storage.metadata.copy(),
+            disks: storage.disks.iter().map(disk::MemoryDisk::copy).collect(),
+        }
+    }
+
+    /// The node must be down.
+    pub(in crate::sim) fn restore(&self, host: HostId, image: &Image) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.metadata = image.metadata.copy();
+        storage.disks = image.disks.iter().map(disk::MemoryDisk::copy).collect();
+    }
+
+    /// Runs a copy of a node at another address for `time`, and then destroys the copy.
+    pub(in crate::sim) async fn run_clone(&self, original: HostId, time: Duration) -> anyhow::Result<()> {
+        // The tester has the first number after the hosts.
+        let host = self.hosts().end + 1;
+        for other in self.hosts() {
+            let (base, jitter) = self.knobs.latency[self.zone(original)][self.zone(other)];
+            self.network.set_latency(host, other, base, jitter);
+        }
+        let mut random = self.rng(&format!("clone at {:?}", self.log.now()));
+        let tasks = SimTasks::new(random.next_u64());
+        let env = Env {
+            clock: self.tester.clock.clone(),
+            entropy: Arc::new(SimEntropy::new(random.next_u64())),
+            tasks: Arc::new(tasks.clone()),
+            net: Arc::new(self.network.host(host)),
+        };
+        let Image { metadata, disks } = self.image(original);
+        let parts = self.storage_parts(original, env, Arc::new(metadata.open()?), &disks)?;
+        let clone = daemon::start(Parts { rpc_bind_addr: address(host), ..parts }).await?;
+        self.attach(original, &clone.node.control.cluster);
+        tokio::time::sleep(time).await;
+        self.network.crash(host, true);
+        tasks.crash();
+        clone.node.control.cluster.pool().set_local(Arc::new(Gone));
+        Ok(())
+    }
+}

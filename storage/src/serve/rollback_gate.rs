@@ -1,0 +1,73 @@
+//! Holds back the first reads of a gateway until the other replicas have shown that this node was not rolled back
+//! (`common/docs/data-safety.md`, "Rolled-back nodes").
+//!
+//! A single answer with a row whose tombstone was collected is enough to restore it everywhere, by read repair. A node cannot tell
+//! that it was rolled back, but every rollback breaks its connections, also that of a running VM.
+
+use crate::node::Node;
+use crate::workers::gc::rollback;
+use hayloft_common::id::NodeId;
+use hayloft_common::watch;
+use hayloft_proto::message::Message as _;
+use hayloft_proto::message::cas::PrepareRow;
+use hayloft_proto::message::k2v::{ReadK2vItems, ReadK2vRange};
+use hayloft_proto::message::reseal::ScanRows;
+use hayloft_proto::message::table::{ListKeys, ReadRange, ReadRow};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// A node that reaches no other replica serves after this time, because a gateway may still reach a quorum.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The requests whose rows a gateway may write back.
+const READS: [u16; 7] = [
+    ReadRow::METHOD,
+    ReadRange::METHOD,
+    ListKeys::METHOD,
+    PrepareRow::METHOD,
+    ReadK2vItems::METHOD,
+    ReadK2vRange::METHOD,
+    ScanRows::METHOD,
+];
+
+pub(super) struct RollbackGate {
+    /// The gateways for which a comparison is running.
+    waiting: watch::Sender<Vec<NodeId>>,
+    has_compared: AtomicBool,
+}
+
+impl RollbackGate {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self { waiting: watch::Sender::new(Vec::new()), has_compared: AtomicBool::new(false) })
+    }
+
+    pub(super) fn gateway_connected(self: &Arc<Self>, node: &Arc<Node>, gateway: NodeId) {
+        // In a large cluster, gateways connect on demand. A comparison each time would add a round trip to many requests.
+        if node.control.membership.is_sparse() && self.has_compared.load(Ordering::Relaxed) {
+            return;
+        }
+        let is_new = self.waiting.send_if_modified(|waiting| {
+            let is_new = !waiting.contains(&gateway);
+            waiting.extend(is_new.then_some(gateway));
+            is_new
+        });
+        if !is_new {
+            return;
+        }
+        let (gate, compared) = (self.clone(), node.clone());
+        node.env.spawn("rollback check", async move {
+            if tokio::time::timeout(TIMEOUT, rollback::check_all_partitions(&compared)).await.is_ok() {
+                gate.has_compared.store(true, Ordering::Relaxed);
+            }
+            gate.waiting.send_modify(|waiting| waiting.retain(|other| *other != gateway));
+        });
+    }
+
+    pub(super) async fn pass(&self, peer: NodeId, method: u16) {
+        if READS.contains(&method) && self.waiting.borrow().contains(&peer) {
+            // The sender lives as long as `self`.
+            let _ = self.waiting.subscribe().wait_for(|waiting| !waiting.contains(&peer)).await;
+        }
+    }
+}
