@@ -49,7 +49,7 @@ def wait_until_healthy(cluster: Cluster) -> None:
         report = command(cluster, "verify")
         assert "purge" not in report and "acknowledged" in report and 'object "locked"' in report
         health = shares.health(cluster)
-        assert health["status"] == "healthy", health
+        assert health["status"] == "healthy" and "acknowledged as lost" in health["summary"], health
         assert not any(cluster.ctl("block", "errors")["success"].values())
 
     eventually(check)
@@ -95,7 +95,7 @@ def test_a_purge_deletes_only_lost_data_and_acknowledges_what_it_must_keep(own_c
     put(s3, "replaced", SIZE).check(s3)
     wait_for(lambda: "are lost" in shares.health(cluster)["summary"])
     assert "block purge" in command(cluster, "verify", code=1)
-    assert "`locked`" in command(cluster, *purge[:-1], code=1)
+    assert "`locked` in vault" in command(cluster, *purge[:-1], code=1)
     done = cluster.ctl(*purge)
     assert (done["objectsDeleted"], done["versionsKept"]) == (1, len(kept))
     wait_until_healthy(cluster)

@@ -133,6 +133,12 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
     for line in forced.loss.lines() {
         println!("{line}");
     }
+    if forced.loss.rows > 0 {
+        println!(
+            "Those partitions can include all access keys and bucket names. Other surviving nodes are abandoned too, so bring back \
+             a majority of the nodes instead if you can."
+        );
+    }
     println!("Afterwards, `hayloft verify` names the objects that have lost blocks.");
     let Some(version) = version else {
         anyhow::bail!(

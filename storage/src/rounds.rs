@@ -27,6 +27,7 @@ pub struct Round {
     #[serde(with = "serde_bytes")]
     pub cursor: Vec<u8>,
     pub done: u64,
+    /// For a verification: its `faults`, and the losses that an operator has acknowledged.
     pub all: u64,
     /// When the last round that was finished began, and when it ended.
     pub last: Option<(u64, u64)>,

@@ -446,6 +446,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 
 /// What a purge would delete, as the end of "this would".
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
+    let buckets = verify::bucket_names(client).await;
     let (mut keys, mut silent) = (BTreeSet::new(), BTreeSet::new());
     for hash in hashes {
         let json = client.post(Endpoint::GetBlockInfo, &[], &GetBlockInfo { block_hash: *hash }).await?;
@@ -454,10 +455,11 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         for version in
             answers.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
         {
-            let (BlockOwner::Object { key, .. }
-            | BlockOwner::Converted { key, .. }
-            | BlockOwner::Part { key, .. }) = version.owner;
-            keys.insert(format!("`{}`", shown(&key)));
+            let (BlockOwner::Object { bucket, key, .. }
+            | BlockOwner::Converted { bucket, key, .. }
+            | BlockOwner::Part { bucket, key, .. }) = version.owner;
+            let id = bucket.to_string();
+            keys.insert(format!("`{}` in {}", shown(&key), shown(buckets.get(&id).unwrap_or(&id))));
         }
     }
     let list = |names: BTreeSet<String>| {

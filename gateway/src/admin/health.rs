@@ -3,6 +3,8 @@
 //!
 //! [`Monitor`] gathers [`Facts`] from the storage nodes; [`assess`] is a pure function of them.
 
+#[cfg(test)]
+mod advice_tests;
 mod capacity;
 mod encryption;
 mod facts;

@@ -94,7 +94,7 @@ impl Admin {
     pub(super) async fn preview_layout(&self) -> Result<LayoutPreview, AdminError> {
         let (layout, staged) = self.layout.current().await?;
         self.refresh_usage(&layout).await;
-        let fits = |plan: Plan| self.check_peak(&layout, &plan.layout).map(|()| plan);
+        let fits = |plan: Plan| self.check_usage(&layout, &plan.layout).map(|()| plan);
         match self.layout.plan(&layout, &staged).await.and_then(fits) {
             Ok(plan) => Ok(LayoutPreview::Possible {
                 message: self.explain(layout.newest(), &plan.layout, &plan.explanation).await,
@@ -111,7 +111,7 @@ impl Admin {
     ) -> Result<AppliedLayout, AdminError> {
         self.refresh_usage(&self.membership.cluster().layout()).await;
         let applied =
-            self.layout.apply_if(request.version, |before, next| self.check_peak(before, next)).await;
+            self.layout.apply_if(request.version, |before, next| self.check_usage(before, next)).await;
         let Applied { layout, previous, explanation, active } =
             applied.map_err(|error| self.name_witnesses(self.name_machine(error)))?;
         let state = match active.phase {
@@ -127,16 +127,21 @@ impl Admin {
         })
     }
 
-    /// Updates the reports for [`Self::check_peak`]. Without shares, those of the regular polls are good enough.
+    /// Updates the reports for [`Self::check_usage`]. For a later layout without shares, those of the regular polls are good enough.
     async fn refresh_usage(&self, layout: &ActiveLayout) {
-        if !layout.newest().shares.is_empty() {
+        if layout.is_empty() {
+            self.monitor.poll_nodes().await;
+        } else if !layout.newest().shares.is_empty() {
             self.monitor.poll_nodes_if_older(MAX_REPORT_AGE).await;
         }
     }
 
-    /// Refuses a change of a layout with shares during which a node would run out of space.
-    fn check_peak(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
+    /// Refuses a first layout that would erase blocks, and a change of a layout with shares during which a node would run out of space.
+    fn check_usage(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
         let facts = self.monitor.facts();
+        if let Some(risk) = facts.first_layout_risk() {
+            return Err(ApplyError::BadRequest(risk));
+        }
         let usage = facts.nodes.iter().filter_map(|(id, node)| {
             let report = node.report.as_deref()?;
             let fragment_bytes = report.shares.as_ref().map_or(0, |shares| shares.fragment_bytes);

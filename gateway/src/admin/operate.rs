@@ -313,7 +313,14 @@ impl Admin {
     }
 
     pub(super) async fn verification(&self, call: &Call) -> Result<PerNode<Verification>, AdminError> {
-        self.ask(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await
+        let mut answers = self.ask(call, wire::ReadFindings {}, DEADLINE, |findings| findings).await?;
+        // Such a node has verified another cluster, in which the blocks of this one may be lost.
+        for (id, _) in self.monitor.facts().nodes.iter().filter(|(_, node)| node.split.is_some()) {
+            if answers.success.remove(id).is_some() {
+                answers.error.insert(*id, "a forced layout has split it from this cluster".to_owned());
+            }
+        }
+        Ok(answers)
     }
 }
 

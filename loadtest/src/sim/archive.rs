@@ -118,7 +118,9 @@ impl BucketClient {
     async fn expect_not_empty(&self) -> Result<(), Failure> {
         match self.delete_bucket().await {
             Ok(()) => {
-                self.site.world.fault(format!("the bucket {} was deleted with its objects", self.bucket.name))
+                self.site
+                    .world
+                    .fault(format!("the bucket {} was deleted with its objects", self.bucket.name));
             }
             Err(Failure::Domain(DomainError::BucketNotEmpty { .. })) => {}
             Err(failure) => return Err(failure),

@@ -199,12 +199,15 @@ pub struct NodeReport {
     /// The problems that its last finished verification found.
     #[serde(default)]
     pub verify_problems: u64,
-    /// It serves no rows until it has completed the uploads that a crash interrupted.
+    /// It withholds the keys of uploads that a crash interrupted.
     #[serde(default)]
     pub has_staged_rows: bool,
     /// The peers of which two copies are running.
     #[serde(default)]
     pub cloned_peers: Vec<NodeId>,
+    /// Its last finished verification found unreadable versions whose loss an operator has acknowledged.
+    #[serde(default)]
+    pub has_acknowledged_losses: bool,
 }
 
 /// Fields are positional, so an empty one may be left out only if all later ones are.
@@ -223,8 +226,14 @@ impl Serialize for NodeReport {
             verify_problems,
             has_staged_rows,
             cloned_peers,
+            has_acknowledged_losses,
         } = self;
-        if *is_catching_up || *verify_problems > 0 || *has_staged_rows || !cloned_peers.is_empty() {
+        if *is_catching_up
+            || *verify_problems > 0
+            || *has_staged_rows
+            || !cloned_peers.is_empty()
+            || *has_acknowledged_losses
+        {
             (
                 status,
                 synced,
@@ -238,6 +247,7 @@ impl Serialize for NodeReport {
                 verify_problems,
                 has_staged_rows,
                 cloned_peers,
+                has_acknowledged_losses,
             )
                 .serialize(serializer)
         } else if shares.is_some() {

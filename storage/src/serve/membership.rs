@@ -117,6 +117,7 @@ impl Service {
             verify_problems: self.background.verification.problems(),
             has_staged_rows: !control.staged.is_empty(),
             cloned_peers: control.membership.cloned_peers(),
+            has_acknowledged_losses: self.background.verification.acknowledged_losses() > 0,
         })
     }
 

@@ -49,7 +49,8 @@ const ACKNOWLEDGED: List = List {
 const ADVICE: [(&str, &str); 5] = [
     (
         LOST_REFERENCE,
-        "Some objects had data in a partition that is lost. Restore them from a backup, or delete them.",
+        "Some objects had data in a partition that is lost. Restore them from a backup, or delete them. Objects whose own metadata \
+         was in that partition cannot be listed.",
     ),
     (
         NEEDS_ABSENT,
@@ -181,7 +182,7 @@ fn unquote(quoted: &str) -> Option<String> {
 }
 
 /// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.
-async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
+pub(super) async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
     let listed = client.get(Endpoint::ListBuckets, &[]).await;
     let buckets: Vec<BucketListItem> =
         listed.and_then(|json| read(Endpoint::ListBuckets, &json)).unwrap_or_default();

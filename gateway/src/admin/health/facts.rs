@@ -280,6 +280,32 @@ impl Facts {
         })
     }
 
+    /// Whether a node without a role is out of reach, and may have kept data that the members lack.
+    pub(super) fn may_have_last_copies(&self, id: NodeId) -> bool {
+        let lacks_blocks = |report: &NodeReport| report.lost_blocks + stuck_blocks(report) > 0;
+        self.nodes.get(&id).is_some_and(|node| {
+            let is_former = !(node.connected || node.removed || node.bridge_only || self.layout.has_role(id));
+            is_former
+                && (node.split.is_some()
+                    || self.nodes.values().filter_map(NodeFacts::current).any(lacks_blocks))
+        })
+    }
+
+    /// Why no first layout may be applied: a node would take the blocks of its lost database for garbage.
+    pub fn first_layout_risk(&self) -> Option<String> {
+        let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);
+        let (id, _) = self
+            .nodes
+            .iter()
+            .find(|(_, node)| self.layout.is_empty() && node.current().is_some_and(has_blocks))?;
+        Some(format!(
+            "Node {} has blocks on its disks but no metadata, and a first layout would erase them. Restore its metadata database or a \
+             snapshot, or start the other nodes of its cluster. To start over without that data, stop the node and move its data \
+             directories and its database away.",
+            self.name(*id)
+        ))
+    }
+
     /// The most blocks that one node can fetch from nowhere. Nodes mostly lack the same ones, so the counts are not added.
     pub(super) fn lost_blocks(&self) -> u64 {
         self.nodes.values().filter_map(NodeFacts::current).map(|report| report.lost_blocks).max().unwrap_or(0)

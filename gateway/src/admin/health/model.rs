@@ -197,6 +197,18 @@ fn without_layout(facts: &Facts) -> &'static str {
     }
 }
 
+/// What can be read while every partition has a quorum and no block is reported as lost.
+fn available_data(facts: &Facts) -> &'static str {
+    let reports = || facts.nodes.values().filter_map(NodeFacts::current);
+    if reports().any(withholds_only_keys) {
+        "The keys of interrupted uploads may be unreadable. All other data"
+    } else if reports().any(|report| report.has_acknowledged_losses) {
+        "Some versions were acknowledged as lost; `hayloft verify` lists them. All other data"
+    } else {
+        "All data"
+    }
+}
+
 fn summary(
     facts: &Facts,
     tally: &Tally,
@@ -226,6 +238,7 @@ fn summary(
     let no_spare = shares
         .filter(|shares| shares.partitions_without_spare > 0)
         .map(|_| format!("{exposed} has no spare: another failure could lose data."));
+    let data = available_data(facts);
     let outlook = match zone_failures_tolerated {
         _ if facts.encryption.lacks_keys => {
             "Requests to this gateway fail until it has the cluster's keys.".to_owned()
@@ -255,20 +268,18 @@ fn summary(
                     )
                 },
             );
-            let is_withheld = facts.nodes.values().filter_map(NodeFacts::current).any(withholds_only_keys);
-            let except = if is_withheld { " except the keys of interrupted uploads" } else { "" };
-            format!("All data{except} can be read, but {why}.{also}")
+            format!("{data} can be read, but {why}.{also}")
         }
         _ if facts.failed_verifications().next().is_some() => {
             "Some data may be damaged: the last verification failed.".to_owned()
         }
-        _ if no_spare.is_some() => format!("All data is available, but {}", no_spare.unwrap_or_default()),
+        _ if no_spare.is_some() => format!("{data} is available, but {}", no_spare.unwrap_or_default()),
         0 if replication_factor == 1 => {
-            "All data is available, but it has only one copy: a disk failure would lose data.".to_owned()
+            format!("{data} is available, but it has only one copy: a disk failure would lose data.")
         }
-        0 => "All data is available; a zone failure now could interrupt service.".to_owned(),
-        1 => "All data is available, and any one zone can fail.".to_owned(),
-        n => format!("All data is available, and any {n} zones can fail."),
+        0 => format!("{data} is available; a zone failure now could interrupt service."),
+        1 => format!("{data} is available, and any one zone can fail."),
+        n => format!("{data} is available, and any {n} zones can fail."),
     };
     down + &outlook
 }

@@ -413,6 +413,7 @@ impl Monitor {
             verify_problems: 0,
             has_staged_rows: false,
             cloned_peers: Vec::new(),
+            has_acknowledged_losses: false,
             shares: None,
         }
     }

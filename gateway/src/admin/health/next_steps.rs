@@ -46,6 +46,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
             step(key, Vec::new()),
         ];
     }
+    if let Some(risk) = facts.first_layout_risk() {
+        return vec![step(risk, Vec::new())];
+    }
     let (layout, newest) = (&facts.layout, facts.layout.newest());
     let removed: BTreeSet<NodeId> =
         facts.nodes.keys().copied().filter(|id| facts.is_removed(*id) && layout.has_role(*id)).collect();

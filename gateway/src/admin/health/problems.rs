@@ -4,6 +4,7 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
+use super::next_steps::has_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed;
 use crate::http::tls::Renewal;
@@ -52,7 +53,7 @@ pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<Stri
 
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
     let members = || states.iter().filter(|(id, _)| facts.matters(**id));
-    let mut all: Vec<Problem> = lost_blocks(facts.lost_blocks()).into_iter().collect();
+    let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
@@ -87,16 +88,26 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all
 }
 
-fn lost_blocks(count: u64) -> Option<Problem> {
-    (count > 0).then(|| {
-        problem(
- UNREADABLE_OBJECT, "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
-            format!(
-                "Blocks: at least {count}. Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
-                 info` names their objects, and `hayloft block purge` gives them up."
-            ),
-        )
-    })
+fn lost_blocks(facts: &Facts) -> Option<Problem> {
+    let count = Some(facts.lost_blocks()).filter(|count| *count > 0)?;
+    let former = facts.nodes.keys().filter(|id| facts.may_have_last_copies(**id));
+    let first = former.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next);
+    let first = first
+        .map(|names| format!("First bring back {names}, which may still have them. "))
+        .unwrap_or_default();
+    Some(problem(
+        UNREADABLE_OBJECT,
+        "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
+        format!(
+            "Blocks: at least {count}. {first}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
+             info` names their objects, and `hayloft block purge` gives them up."
+        ),
+    ))
+}
+
+/// Whether the nodes that are up could agree on another layout.
+fn has_live_majority(facts: &Facts) -> bool {
+    has_majority(facts, |id| !facts.nodes.get(&id).is_some_and(|node| node.connected))
 }
 
 fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static str {
@@ -112,6 +123,9 @@ fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static st
          unless its disks are destroyed."
     } else if !facts.layout.newest().roles.contains_key(&id) {
         "It is already being removed from the layout; `hayloft layout history` shows the progress."
+    } else if !has_live_majority(facts) {
+        "Check that the machine and its network are up, and keep its disks: without a majority, no node can be replaced. If the nodes \
+         that are down are destroyed, see \"Recover from the loss of quorum\" in the manual."
     } else if is_machine {
         "Check that the machine, its network and any bridge that it needs are up; the node catches up by itself when it \
          returns. If it is gone for good, run `hayloft remove NAME --yes`."
@@ -134,7 +148,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         ));
     }
     if let Some(side) = node.split {
-        return Some(split(&name, side));
+        return Some(split(facts, &name, side));
     }
     if let Some(problem) = without_bridge(facts, id) {
         return Some(problem);
@@ -199,19 +213,24 @@ fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
     })
 }
 
-fn split(name: &str, side: Split) -> Problem {
+fn split(facts: &Facts, name: &str, side: Split) -> Problem {
     let (what, advice) = match side {
         Split::Forced => (
             format!("Storage node {name} was forced into a cluster of its own."),
-            "The other nodes refuse its layout and keep their data. Copy out anything that was written there since. Then stop its \
-             daemons, move its metadata database away, and start them.",
+            if has_live_majority(facts) {
+                "The other nodes refuse its layout and keep their data. Copy out anything that was written there since. Then stop its \
+             daemons, move its metadata database away, and start them."
+            } else {
+                "Keep its database: too few other nodes are up to refill it. Bring them back. If they are lost for good, stop all storage \
+                 nodes but the forced one, and restart the gateways."
+            },
         ),
         Split::Abandoned => (
             format!(
                 "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
             ),
-            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise remove that machine, or \
-             move its metadata database away and restart it.",
+            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise stop that node. Keep its \
+             disks and its database until you miss nothing: without the database, it erases its blocks.",
         ),
     };
     problem(FORCED_LAYOUT, what, advice)
@@ -234,6 +253,12 @@ fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
     } else {
         "Delete data, add a disk to this node, or add a node to its zone."
     }
+}
+
+fn waits_for_refilling_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
+    let waiting: BTreeSet<_> = report.not_serving.iter().collect();
+    let others = facts.nodes.iter().filter(|(other, _)| **other != id).filter_map(|(_, node)| node.current());
+    others.flat_map(|other| &other.not_serving).any(|partition| waiting.contains(partition))
 }
 
 fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
@@ -263,6 +288,10 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
                 "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back."
             )
         }
+        (partitions, _) if waits_for_refilling_peer(facts, id, report) => format!(
+            "Partitions that it does not serve yet: {partitions}. Other replicas do not serve them either. Mount any disk that is \
+             missing. If the nodes keep waiting for each other, `hayloft meta trust NODE` shows what ending the wait would lose."
+        ),
         (partitions, _) => format!("Partitions that it does not serve yet: {partitions}."),
     };
     Some(problem(

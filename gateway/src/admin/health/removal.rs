@@ -28,7 +28,11 @@ pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout;
     if !layout.has_role(node) {
-        return None;
+        return facts.may_have_last_copies(node).then(|| {
+            "It may have the only copy of data that the other nodes lack, and could never offer it again. First bring it back into the \
+             cluster, and wait until `hayloft verify` succeeds."
+                .to_owned()
+        });
     }
     if is_needed(facts, node) {
         return Some(

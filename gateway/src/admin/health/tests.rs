@@ -48,6 +48,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         verify_problems: 0,
         has_staged_rows: false,
         cloned_peers: vec![],
+        has_acknowledged_losses: false,
     };
     NodeFacts {
         hostname: Some(hostname),

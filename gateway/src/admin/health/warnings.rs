@@ -77,6 +77,11 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
     } else {
         format!("Node {name} has no role and is down")
     };
+    if facts.may_have_last_copies(id) {
+        return format!(
+            "{what}{cause}. It may have blocks that the other nodes lack: bring it back, and keep its disks."
+        );
+    }
     let (command, flag) = if node.is_some_and(|node| node.machine.is_some()) {
         ("remove", " --yes")
     } else {

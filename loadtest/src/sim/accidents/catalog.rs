@@ -18,13 +18,18 @@ const CONCURRENT_READS: usize = 4;
 pub(super) type Catalog = BTreeMap<String, blake3::Hash>;
 
 /// Leaves out a bucket in which a dishonest node has invented an object. Gateways refuse to list it.
-async fn list(gateway: Arc<Gateway>, inventions: Vec<Invention>) -> Result<Vec<(Arc<Bucket>, VersionEntry)>, DomainError> {
+async fn list(
+    gateway: Arc<Gateway>,
+    inventions: Vec<Invention>,
+) -> Result<Vec<(Arc<Bucket>, VersionEntry)>, DomainError> {
     let mut all = Vec::new();
     for row in gateway.control.list_buckets().await? {
-        if inventions.iter().any(|Invention { place, .. }| place.table == TableId::Object && place.partition_key.starts_with(&row.id.0)) {
+        if inventions.iter().any(|Invention { place, .. }| {
+            place.table == TableId::Object && place.partition_key.starts_with(&row.id.0)
+        }) {
             continue;
         }
-        let bucket = Arc::new(Bucket { name: row.id.to_string(), row: row.into() });
+        let bucket = Arc::new(Bucket { name: row.id.to_string(), row });
         let mut next = Some(VersionStart::Beginning);
         while let Some(start) = next.take() {
             let request = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };

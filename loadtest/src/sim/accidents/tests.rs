@@ -1,6 +1,7 @@
 //! Scripted accidents.
 
 use super::{Accident, run};
+use crate::sim::admin::AdminClient;
 use crate::sim::clients::{BUCKET, Site};
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
@@ -8,6 +9,8 @@ use crate::sim::options::{Bug, Redundancy};
 use crate::sim::quiet::{BLOCK, on_a_changed_cluster, put};
 use crate::sim::world::World;
 use hayloft_common::layout::PartitionState;
+use hayloft_proto::admin::Endpoint;
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -249,4 +252,44 @@ fn a_client_that_reads_while_a_rolled_back_node_starts_brings_nothing_back() {
 fn a_clone_destroys_nothing() {
     let accidents = [Accident::Clone(1), Accident::StartAll];
     assert_eq!(violation(None, |knobs| knobs.redundancy = Redundancy::Coding, &accidents), None);
+}
+
+#[test]
+fn a_forced_survivor_that_lacks_partitions_is_healthy_only_if_what_it_lists_can_be_read() {
+    let four_nodes = |knobs: &mut Knobs| {
+        knobs.add_node(0, 0);
+        (knobs.roles, knobs.domain.index_shards) = (4, 8);
+    };
+    // These two share a zone, so each has the partitions that the other lacks.
+    let found = [0, 3].map(|host| {
+        let accidents = [Accident::StopOthers(host), Accident::ForceNewCluster(host), Accident::FollowAdvice];
+        assert_eq!(violation(None, four_nodes, &accidents), None);
+        violation(Some(Bug::NoScanAfterForce), four_nodes, &accidents)
+    });
+    assert!(found.iter().flatten().any(|what| what.contains("says \"healthy\"")), "{found:?}");
+}
+
+#[test]
+fn a_first_layout_is_refused_on_disks_whose_metadata_was_lost() {
+    with_objects(None, |site| async move {
+        let (world, admin) = (&site.world, AdminClient { world: &site.world, gateway: 0 });
+        put(&site, 0, "block", BLOCK, None, Duration::ZERO).await.unwrap();
+        world.hosts().for_each(|host| world.crash(host, true, 0));
+        world.storage_hosts().for_each(|host| world.metadata(host).wipe());
+        world.hosts().for_each(|host| world.start(host));
+        sleep(MINUTE).await;
+        let role = |host| json!({ "id": world.id(host), "zone": world.name(host), "capacity": 1_u64 << 40, "tags": [] });
+        let roles: Vec<_> = world.storage_hosts().map(role).collect();
+        admin.post(Endpoint::UpdateClusterLayout, json!({ "roles": roles })).await.unwrap();
+        let refusal = admin.post(Endpoint::ApplyClusterLayout, json!({ "version": 1 })).await.unwrap_err();
+        assert!(refusal.to_string().contains("would erase them"), "{refusal}");
+    });
+}
+
+#[test]
+fn trusted_metadata_that_brings_back_an_object_without_its_blocks_is_not_healthy() {
+    let coded = |knobs: &mut Knobs| {
+        (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1))
+    };
+    assert_eq!(violation(None, coded, &[Accident::RollBack(0), Accident::TrustMetadata]), None);
 }

@@ -24,3 +24,5 @@ mod replicas;
 pub(crate) mod rollback;
 pub mod tombstones;
 mod version_liveness;
+
+pub(crate) use version_liveness::write_merge;

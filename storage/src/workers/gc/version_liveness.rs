@@ -393,7 +393,7 @@ pub(super) async fn committed(
 }
 
 /// Merges rows of one partition on a write quorum.
-pub(super) async fn write_merge(
+pub(crate) async fn write_merge(
     node: &Arc<Node>,
     place: Hash,
     rows: Vec<RowBytes>,

@@ -29,6 +29,10 @@ pub async fn start(background: &Arc<Background>, repair: Repair) -> Result<(), W
             tracing::warn!(partitions = lost.len(), "an operator accepted this node's metadata as complete");
             missing_disk::stop_waiting(&background.node).await?;
             staged_rows::trust(&background.node).await?;
+            if !lost.is_empty() {
+                // The trusted rows may include deleted objects, whose blocks are gone.
+                verify::request(background).await?;
+            }
             for partition in lost {
                 background.node.control.layout_store.refilled(partition).await?;
             }

@@ -7,18 +7,20 @@ use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
+use crate::workers::gc::write_merge;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::{
-    BlockOwner, BlockRefRow, ObjectRow, PartRow, Row, TableId, UploadRow, index_partition_key,
+    BlockOwner, BlockRefRow, ManifestRow, ObjectRow, PartRow, Row, StorageClass, TableId, UploadRow,
+    index_partition_key, place_of_block,
 };
 use hayloft_proto::body::Body;
 use hayloft_proto::fanout;
 use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
-use hayloft_proto::message::table::ReadRow;
+use hayloft_proto::message::table::{ReadRow, RowBytes};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -202,32 +204,37 @@ async fn version_has_references(
     blocks: &[Hash],
     manifests: u32,
 ) -> Result<Wrong, WorkerError> {
-    let mut missing = None;
-    for block in blocks {
-        if !has_reference(node, *block, version).await? {
-            missing = Some(block.to_string());
-            break;
-        }
-    }
+    let (mut blocks, mut lost_manifest) = (blocks.to_vec(), None);
     for chunk in 0..manifests {
-        use hayloft_common::schema::ManifestRow;
-        let key = chunk.to_be_bytes().to_vec();
-        let row: Option<ManifestRow> = read(node, version.0.to_vec(), key).await?;
-        let Some(row) = row.filter(Row::is_live) else {
-            missing = Some(format!("manifest row {chunk}"));
-            break;
-        };
-        for block in &row.blocks {
-            if !has_reference(node, block.hash, version).await? {
-                missing = Some(block.hash.to_string());
-                break;
-            }
+        let row: Option<ManifestRow> = read(node, version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
+        match row.filter(Row::is_live) {
+            Some(row) => blocks.extend(row.blocks.iter().map(|block| block.hash)),
+            None => lost_manifest = Some(format!("manifest row {chunk}")),
         }
     }
-    let Some(missing) = missing else { return Ok(None) };
+    let mut unreferenced = Vec::new();
+    for block in blocks {
+        if !has_reference(node, block, version).await? {
+            unreferenced.push(block);
+        }
+    }
+    let Some(missing) = unreferenced.first().map(Hash::to_string).or(lost_manifest) else { return Ok(None) };
     // It may have been overwritten or deleted since the page was read.
     if !is_wanted(node, owner, version).await? {
         return Ok(None);
+    }
+    // Repair, `block purge` and the acknowledgement of a loss all go by references. A deleted one stays deleted.
+    for block in unreferenced {
+        let reference = BlockRefRow {
+            block,
+            version,
+            created_ms: node.env.wall_millis(),
+            owner: owner.clone(),
+            deleted: false,
+            class: StorageClass::Standard,
+        };
+        let row = RowBytes { table: TableId::BlockRef, bytes: codec::encode(&reference) };
+        write_merge(node, place_of_block(&block), vec![row]).await?;
     }
     Ok(Some((LOST_REFERENCE, format!("{missing}, of {}", describe_object(owner, version)), Verdict::Wrong)))
 }

@@ -31,6 +31,7 @@ struct State {
     acknowledged: ObjectList,
     /// Those of the last round that was finished.
     problems: u64,
+    acknowledged_losses: u64,
 }
 
 /// A sample for each object that cannot be read, by the text that names the object.
@@ -94,9 +95,15 @@ impl Verification {
         self.0.lock().problems
     }
 
+    /// The unreadable versions of the last finished verification that count as no problem.
+    pub fn acknowledged_losses(&self) -> u64 {
+        self.0.lock().acknowledged_losses
+    }
+
     /// Takes the result of a verification from before this process started.
-    pub(super) fn remember(&self, problems: u64) {
-        self.0.lock().problems = problems;
+    pub(super) fn remember(&self, problems: u64, acknowledged_losses: u64) {
+        let mut state = self.0.lock();
+        (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
     }
 
     pub(super) fn begin(&self, partitions: Vec<Partition>) {
@@ -143,6 +150,7 @@ impl Verification {
         }
         findings.running = next.is_some();
         if next.is_none() {
+            state.acknowledged_losses = state.acknowledged.samples.len() as u64;
             let lasts = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
             state.problems =
                 findings.wrong.iter().filter(|(kind, _)| lasts(kind)).map(|(_, count)| count).sum();

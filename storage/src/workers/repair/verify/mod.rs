@@ -1,6 +1,6 @@
-//! The "verify" worker: a read-only consistency check of everything on this node. It reports rows, references and blocks that are
-//! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings. Its only effect is to queue the rebuild of a
-//! stale leaf index.
+//! The "verify" worker: a consistency check of everything on this node. It reports rows, references and blocks that are
+//! unneeded or missing. `hayloft verify` runs it on all nodes and adds up the findings. It deletes nothing. It queues the rebuild of a
+//! stale leaf index, and writes the missing references of live versions again.
 //!
 //! A finding is *pending* if queued work will resolve it, and *wrong* otherwise. Concurrent writes can cause transient mismatches, so
 //! each one is checked again before it is counted. Checks that involve several nodes, such as whether replicas are equal, are run only
@@ -25,6 +25,15 @@ use hayloft_common::schema::TableId;
 use std::sync::Arc;
 use std::time::Duration;
 
+const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Durably requests a verification, which begins once the node has copied what the others have.
+pub(super) async fn request(background: &Background) -> Result<(), WorkerError> {
+    background.block_work.change_round(&background.node, NAME, |round| round.ask(0)).await?;
+    background.workers.wake(NAME);
+    Ok(())
+}
+
 /// Begins a verification of this node, in place of one that runs.
 pub fn start(background: &Arc<Background>) {
     let node = &background.node;
@@ -47,8 +56,12 @@ impl Worker for Verify {
         let node = &background.node;
         let Some(cursor) = background.verification.cursor() else {
             let round = background.block_work.round(node, NAME).await?;
-            background.verification.remember(round.faults);
+            background.verification.remember(round.faults, round.all.saturating_sub(round.faults));
             if round.wanted.is_some() {
+                // Until then the node is reported as refilling, and what it still has to copy would count as problems.
+                if node.control.synced() == 0 {
+                    return Ok(Next::After(SYNC_POLL_INTERVAL));
+                }
                 start(background);
                 return Ok(Next::Again);
             }
@@ -88,9 +101,12 @@ impl Worker for Verify {
         if is_last {
             // Health reports the problems until a verification passes, also after a restart.
             let problems = background.verification.problems();
+            let all = problems + background.verification.acknowledged_losses();
             background
                 .block_work
-                .change_round(node, NAME, |round| (round.faults, round.wanted) = (problems, None))
+                .change_round(node, NAME, |round| {
+                    (round.faults, round.all, round.wanted) = (problems, all, None);
+                })
                 .await?;
         }
         Ok(Next::Again)

@@ -78,7 +78,7 @@ pub(super) async fn check(
     for (reference, finding) in suspects.into_iter().zip(second_look.findings()) {
         match finding {
             Some(LOST_BLOCK | NEEDS_ABSENT) if reference.is_loss_acknowledged() => {
-                found.acknowledged.push(describe(reference))
+                found.acknowledged.push(describe(reference));
             }
             Some(kind) if counts(kind) => found.wrong(kind, describe(reference)),
             _ => {}

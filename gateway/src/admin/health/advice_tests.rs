@@ -1,0 +1,43 @@
+//! Advice must not lead an operator to destroy the last copy of anything.
+
+use super::tests::{cluster, good_node, id, lose_metadata, node, report, stop};
+use super::*;
+
+#[test]
+fn a_former_node_is_needed_while_members_lack_blocks() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    facts.nodes.insert(id(3), good_node(3));
+    stop(&mut facts, 3);
+    assert!(removal_risks(&facts, id(3)).is_empty());
+    report(&mut facts, 0).lost_blocks = 1;
+    assert!(removal_risks(&facts, id(3))[0].contains("only copy"));
+    let health = assess(&facts);
+    assert!(health.advice[0].contains("First bring back n3"), "{health:?}");
+    assert!(health.warnings.iter().all(|warning| !warning.contains("gone for good")), "{health:?}");
+}
+
+#[test]
+fn a_node_that_refuses_a_forced_layout_is_not_removed_unasked() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });
+    assert!(removal_risks(&facts, id(1))[0].contains("only copy"));
+}
+
+#[test]
+fn a_forced_node_is_told_to_forget_only_what_the_others_can_refill() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    let forced = node(&mut facts, 0);
+    (forced.connected, forced.split) = (false, Some(Split::Forced));
+    assert!(assess(&facts).advice[0].contains("database away"));
+    stop(&mut facts, 2);
+    assert!(assess(&facts).advice[0].starts_with("Keep its database"));
+}
+
+#[test]
+fn trust_is_advised_only_if_nodes_wait_for_each_other() {
+    let mut facts = cluster(&[0, 1, 2], 3);
+    for (lost, is_advised) in [(0, false), (1, true)] {
+        lose_metadata(&mut facts, lost);
+        assert_eq!(assess(&facts).advice[0].contains("meta trust"), is_advised);
+    }
+}
