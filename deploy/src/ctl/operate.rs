@@ -11,9 +11,9 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::schema::BlockOwner;
 use hayloft_proto::admin::{
-    BlockDetails, BlockError, Endpoint, GetBlockInfo, GetWorkerVariable, LaunchRepairOperation,
-    ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType, Retried, RetryBlockResync,
-    ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
+    BlockDetails, BlockError, BucketListItem, Endpoint, GetBlockInfo, GetWorkerVariable,
+    LaunchRepairOperation, ListWorkersRequest, MetadataTrustPreview, PerNode, PurgedBlocks, RepairType,
+    Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Worker, WorkerState,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -446,7 +446,7 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 
 /// What a purge would delete, as the end of "this would".
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
-    let buckets = verify::bucket_names(client).await;
+    let buckets = bucket_names(client).await;
     let (mut keys, mut silent) = (BTreeSet::new(), BTreeSet::new());
     for hash in hashes {
         let json = client.post(Endpoint::GetBlockInfo, &[], &GetBlockInfo { block_hash: *hash }).await?;
@@ -475,6 +475,16 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         hashes.len(),
         list(keys)
     ))
+}
+
+/// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.
+async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
+    let listed = client.get(Endpoint::ListBuckets, &[]).await;
+    let buckets: Vec<BucketListItem> =
+        listed.and_then(|json| read(Endpoint::ListBuckets, &json)).unwrap_or_default();
+    let name =
+        |bucket: BucketListItem| Some((bucket.id.to_string(), bucket.global_aliases.into_iter().next()?));
+    buckets.into_iter().filter_map(name).collect()
 }
 
 fn block_details(node: &str, info: &BlockDetails) -> String {

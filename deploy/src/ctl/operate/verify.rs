@@ -1,14 +1,12 @@
 //! `hayloft verify`: starts a verification on the nodes, waits for it, and adds up their findings.
 
-use super::{Verify, get, post, report};
-use crate::client::{Client, read};
+use super::{Verify, bucket_names, get, post, report};
+use crate::client::Client;
 use crate::ctl::report::Report;
 use crate::ctl::table::{Table, shown};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{
-    BucketListItem, Endpoint, LaunchRepairOperation, PerNode, RepairType, Verification,
-};
+use hayloft_proto::admin::{Endpoint, LaunchRepairOperation, PerNode, RepairType, Verification};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -179,16 +177,6 @@ fn unquote(quoted: &str) -> Option<String> {
         });
     }
     Some(text)
-}
-
-/// Names by bucket ID. A token that may not list buckets gets none, and the report shows the IDs.
-pub(super) async fn bucket_names(client: &Client) -> BTreeMap<String, String> {
-    let listed = client.get(Endpoint::ListBuckets, &[]).await;
-    let buckets: Vec<BucketListItem> =
-        listed.and_then(|json| read(Endpoint::ListBuckets, &json)).unwrap_or_default();
-    let name =
-        |bucket: BucketListItem| Some((bucket.id.to_string(), bucket.global_aliases.into_iter().next()?));
-    buckets.into_iter().filter_map(name).collect()
 }
 
 fn show_lost(list: &List, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String, String>) -> String {
