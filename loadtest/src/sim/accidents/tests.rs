@@ -289,7 +289,7 @@ fn a_first_layout_is_refused_on_disks_whose_metadata_was_lost() {
 #[test]
 fn trusted_metadata_that_brings_back_an_object_without_its_blocks_is_not_healthy() {
     let coded = |knobs: &mut Knobs| {
-        (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1))
+        (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1));
     };
     assert_eq!(violation(None, coded, &[Accident::RollBack(0), Accident::TrustMetadata]), None);
 }
