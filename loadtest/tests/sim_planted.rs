@@ -7,7 +7,9 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
-const SCRIPTED: [Bug; 12] = [
+const SCRIPTED: [Bug; 14] = [
+    Bug::NoFsync,
+    Bug::DroppedEpochCheck,
     Bug::OnlyRowsCount,
     Bug::NoScanAfterForce,
     Bug::FollowsForcedLayout,
@@ -57,9 +59,7 @@ macro_rules! planted {
 
 planted! {
     dangerous: Dangerous, run(0, BRIEF), "1 copies and 1 references";
-    no_fsync: NoFsync, run(31, BRIEF), "which is needed";
     early_block_deletion: EarlyBlockDeletion, run(18, BRIEF), "which is needed";
-    dropped_epoch_check: DroppedEpochCheck, run(104, None), "not at rest";
     accept_without_check: AcceptWithoutCheck, run(0, None), "stands in the list";
     unheld_locks: UnheldLocks, run(4, BRIEF), "deleted under a legal hold";
     tries_stay: TriesStay, run(4, BRIEF), "nobody was told of";

@@ -38,6 +38,8 @@ mod knobs;
 mod late_calls;
 mod liveness;
 mod log;
+#[cfg(test)]
+mod lost_writes;
 mod members;
 mod meta;
 mod net;

@@ -106,7 +106,8 @@ impl Service {
         });
         reply(&NodeReport {
             status,
-            synced: control.synced(),
+            // Health must not count data that is in doubt as a copy.
+            synced: if self.background.verification.is_required() { 0 } else { control.synced() },
             not_serving: control.not_serving(),
             metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),
             used_bytes,

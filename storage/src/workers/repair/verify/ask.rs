@@ -41,11 +41,12 @@ enum Verdict {
     Pending,
 }
 
-/// Judges a page's claims. With `has_checked_shares`, the `lost` blocks have been reported already.
+/// Judges a page's claims; with `first`, also those that concern other nodes. With `has_checked_shares`, the `lost` blocks have been reported already.
 pub(super) async fn claims(
     node: &Arc<Node>,
     page: Page,
     lost: &BTreeSet<Hash>,
+    first: bool,
     has_checked_shares: bool,
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
@@ -55,7 +56,6 @@ pub(super) async fn claims(
     for damaged in page.damaged {
         found.wrong("damaged row", damaged);
     }
-    let first = is_first(node, page.partition);
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
     let judged = page.claims.into_iter().map(|claim| {
         let node = node.clone();

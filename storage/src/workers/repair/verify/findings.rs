@@ -32,6 +32,7 @@ struct State {
     /// Those of the last round that was finished.
     problems: u64,
     acknowledged_losses: u64,
+    is_required: bool,
 }
 
 /// A sample for each object that cannot be read, by the text that names the object.
@@ -98,6 +99,15 @@ impl Verification {
     /// The unreadable versions of the last finished verification that count as no problem.
     pub fn acknowledged_losses(&self) -> u64 {
         self.0.lock().acknowledged_losses
+    }
+
+    /// Whether a recovery command has left this node's data in doubt, until a verification ends. No other node takes part in that one.
+    pub fn is_required(&self) -> bool {
+        self.0.lock().is_required
+    }
+
+    pub(super) fn set_required(&self, is_required: bool) {
+        self.0.lock().is_required = is_required;
     }
 
     /// Takes the result of a verification from before this process started.

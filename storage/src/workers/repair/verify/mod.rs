@@ -30,6 +30,7 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Durably requests a verification, which begins once the node has copied what the others have.
 pub(super) async fn request(background: &Background) -> Result<(), WorkerError> {
     background.block_work.change_round(&background.node, NAME, |round| round.ask(0)).await?;
+    background.verification.set_required(true);
     background.workers.wake(NAME);
     Ok(())
 }
@@ -57,8 +58,9 @@ impl Worker for Verify {
         let Some(cursor) = background.verification.cursor() else {
             let round = background.block_work.round(node, NAME).await?;
             background.verification.remember(round.faults, round.all.saturating_sub(round.faults));
+            background.verification.set_required(round.wanted.is_some());
             if round.wanted.is_some() {
-                // Until then the node is reported as refilling, and what it still has to copy would count as problems.
+                // What the node still has to copy would count as problems.
                 if node.control.synced() == 0 {
                     return Ok(Next::After(SYNC_POLL_INTERVAL));
                 }
@@ -72,11 +74,14 @@ impl Worker for Verify {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
-            let checks_shares = ask::is_first_connected(node, partition);
+            let is_alone = background.verification.is_required();
+            let checks_shares = is_alone || ask::is_first_connected(node, partition);
             if checks_shares {
                 shares::check(node, &page, &mut found).await?;
             }
-            ask::claims(node, page, &background.block_work.lost(), checks_shares, &mut found).await?;
+            let is_first = is_alone || ask::is_first(node, partition);
+            ask::claims(node, page, &background.block_work.lost(), is_first, checks_shares, &mut found)
+                .await?;
             let table_done = next.is_none();
             let table = if table_done { cursor.table + 1 } else { cursor.table };
             if table == TableId::ALL.len() {
