@@ -35,6 +35,8 @@ impl Listener for CallbackListener {
     }
 }
 
+const DISPLACED_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Polls `bridge` for as long as `line` is in use.
 pub(super) async fn await_callers(
     pool: &Weak<Inner>,
@@ -44,9 +46,15 @@ pub(super) async fn await_callers(
 ) -> Infallible {
     let mut failures = 0;
     loop {
+        let began = tokio::time::Instant::now();
         let polled = call(line, &AwaitCallers {}, POLL_TIME * 2).await;
         let Some(pool) = pool.upgrade() else { return std::future::pending().await };
         match polled {
+            // Another poll with this node's key has displaced this one. Without a pause, a node and its clone would do that in a busy loop.
+            Ok(callbacks) if callbacks.is_empty() && began.elapsed() < DISPLACED_PAUSE => {
+                drop(pool);
+                tokio::time::sleep(DISPLACED_PAUSE).await;
+            }
             Ok(callbacks) => {
                 failures = 0;
                 for callback in callbacks {
