@@ -32,7 +32,18 @@ struct State {
     /// Those of the last round that was finished.
     problems: u64,
     acknowledged_losses: u64,
-    is_required: bool,
+    requirement: Requirement,
+}
+
+/// Whether a recovery command has required a verification.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Requirement {
+    #[default]
+    None,
+    /// A round that is running does not count, because it began too early.
+    Waiting,
+    /// The latest round fulfils it.
+    Begun,
 }
 
 /// A sample for each object that cannot be read, by the text that names the object.
@@ -103,11 +114,17 @@ impl Verification {
 
     /// Whether a recovery command has left this node's data in doubt, until a verification ends. No other node takes part in that one.
     pub fn is_required(&self) -> bool {
-        self.0.lock().is_required
+        self.0.lock().requirement != Requirement::None
     }
 
     pub(super) fn set_required(&self, is_required: bool) {
-        self.0.lock().is_required = is_required;
+        self.0.lock().requirement = if is_required { Requirement::Waiting } else { Requirement::None };
+    }
+
+    /// Whether a whole round has run since it was required.
+    pub(super) fn is_fulfilled(&self) -> bool {
+        let state = self.0.lock();
+        state.requirement == Requirement::Begun && state.cursor.is_none()
     }
 
     /// Takes the result of a verification from before this process started.
@@ -116,8 +133,12 @@ impl Verification {
         (state.problems, state.acknowledged_losses) = (problems, acknowledged_losses);
     }
 
-    pub(super) fn begin(&self, partitions: Vec<Partition>) {
+    /// `is_synced`: the node has copied what the others have.
+    pub(super) fn begin(&self, partitions: Vec<Partition>, is_synced: bool) {
         let mut state = self.0.lock();
+        if state.requirement != Requirement::None {
+            state.requirement = if is_synced { Requirement::Begun } else { Requirement::Waiting };
+        }
         let round = state.findings.round + 1;
         let progress = (0, partitions.len() as u64 + 1);
         state.findings = Findings { round, running: true, progress, ..Findings::default() };
@@ -205,10 +226,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_whole_round_on_a_synced_node_fulfils_a_requirement() {
+        let verification = Verification::default();
+        let is_fulfilled_after = |round| {
+            verification.add(round, StepFindings::default(), None);
+            verification.is_fulfilled()
+        };
+        verification.begin(Vec::new(), true);
+        verification.set_required(true);
+        assert!(!is_fulfilled_after(1), "it began before the requirement");
+        verification.begin(Vec::new(), false);
+        assert!(!is_fulfilled_after(2), "the node was not synced");
+        verification.begin(Vec::new(), true);
+        verification.begin(Vec::new(), true);
+        assert!(!is_fulfilled_after(3), "its findings were discarded");
+        assert!(is_fulfilled_after(4));
+    }
+
+    #[test]
     fn each_lost_object_is_named_once_and_a_cut_list_says_so() {
         for (objects, is_cut) in [(500, false), (100_000, true)] {
             let (verification, mut found) = (Verification::default(), StepFindings::default());
-            verification.begin(Vec::new());
+            verification.begin(Vec::new(), true);
             for kind in ["missing block", LOST_BLOCK] {
                 (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
             }

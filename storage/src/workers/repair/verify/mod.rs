@@ -17,7 +17,7 @@ mod shares;
 
 pub use findings::Verification;
 
-use crate::rounds::VERIFY as NAME;
+use crate::rounds::{Round, VERIFY as NAME};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use findings::{Cursor, StepFindings};
 use hayloft_common::layout::Partition;
@@ -29,8 +29,11 @@ const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Durably requests a verification, which begins once the node has copied what the others have.
 pub(super) async fn request(background: &Background) -> Result<(), WorkerError> {
-    background.block_work.change_round(&background.node, NAME, |round| round.ask(0)).await?;
-    background.verification.set_required(true);
+    let ask = |round: &mut Round| {
+        round.ask(0);
+        background.verification.set_required(true);
+    };
+    background.block_work.change_round(&background.node, NAME, ask).await?;
     background.workers.wake(NAME);
     Ok(())
 }
@@ -41,7 +44,7 @@ pub fn start(background: &Arc<Background>) {
     let layout = node.control.cluster.layout();
     let all = 0..(1u32 << layout.current.bits);
     let partitions = all.map(|p| Partition(p as u16)).filter(|p| layout.holds(node.id, *p)).collect();
-    background.verification.begin(partitions);
+    background.verification.begin(partitions, node.control.synced() > 0);
     background.workers.wake(NAME);
 }
 
@@ -110,7 +113,8 @@ impl Worker for Verify {
             background
                 .block_work
                 .change_round(node, NAME, |round| {
-                    (round.faults, round.all, round.wanted) = (problems, all, None);
+                    (round.faults, round.all) = (problems, all);
+                    round.wanted.take_if(|_| background.verification.is_fulfilled());
                 })
                 .await?;
         }
