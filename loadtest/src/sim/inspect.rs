@@ -198,12 +198,12 @@ async fn look_at(
 /// The former partitions that a node rightly keeps, because a present replica lacks a block. That lasts an hour for the block of a
 /// failed write. If an object needs the block, the check of that replica fails.
 fn offered_partitions(world: &World, node: &Node) -> anyhow::Result<BTreeSet<Partition>> {
-    let (leftovers, mut offered) = (node.control.layout_store.leftovers(), BTreeSet::new());
-    let others = world.storage_hosts().filter(|host| !leftovers.is_empty() && !world.is_gone(*host));
+    let (layout, mut offered) = (node.control.cluster.layout(), BTreeSet::new());
+    let others = world.storage_hosts().filter(|host| !world.is_gone(*host));
     for other in others.filter_map(|host| world.node(host)) {
         offered.extend(incomplete_partitions(&other, &*other.rows.engine.snapshot())?);
     }
-    offered.retain(|partition| leftovers.contains(partition));
+    offered.retain(|partition| !layout.holds(node.id, *partition));
     Ok(offered)
 }
 

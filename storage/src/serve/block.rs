@@ -350,6 +350,10 @@ impl Service {
             .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
         let mut incomplete = found.await?;
         incomplete.extend(self.node.control.not_serving());
+        // Until then, the queue may not name every block that is missing.
+        if self.background.verification.is_required() {
+            incomplete.extend(self.node.control.cluster.layout().current.partitions_of(self.node.id));
+        }
         reply(&incomplete)
     }
 

@@ -3,13 +3,14 @@
 use super::{Accident, run};
 use crate::sim::admin::AdminClient;
 use crate::sim::clients::{BUCKET, Site};
+use crate::sim::commands::Command;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Redundancy};
 use crate::sim::quiet::{BLOCK, on_a_changed_cluster, put};
 use crate::sim::world::World;
 use hayloft_common::layout::PartitionState;
-use hayloft_proto::admin::Endpoint;
+use hayloft_proto::admin::{Endpoint, RepairType};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -108,7 +109,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
     with_objects(bug, |site| async move {
         let world = &site.world;
         world.crash(1, true, 0);
-        let snapshot = world.metadata(1).copy();
+        let snapshot = world.image(1);
         restart(world, 1).await;
         let gateway = world.front(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
@@ -120,7 +121,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
         for host in stopped {
             world.crash(*host, true, 0);
         }
-        world.set_metadata(1, snapshot);
+        world.restore(1, &snapshot);
         for host in stopped {
             world.start(*host);
         }
@@ -292,4 +293,19 @@ fn trusted_metadata_that_brings_back_an_object_without_its_blocks_is_not_healthy
         (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1));
     };
     assert_eq!(violation(None, coded, &[Accident::RollBack(0), Accident::TrustMetadata]), None);
+}
+
+#[test]
+fn abandoned_nodes_that_lose_their_databases_keep_the_fragments_that_the_survivor_lacks() {
+    let coded = |knobs: &mut Knobs| {
+        (knobs.redundancy, knobs.workers.block_grace) = (Redundancy::Coding, Duration::from_secs(1));
+    };
+    let accidents = [
+        Accident::StopOthers(0),
+        Accident::ForceNewCluster(0),
+        Accident::LoseMetadata(1),
+        Accident::LoseMetadata(2),
+        Accident::Command(Command::Repair(RepairType::Blocks)),
+    ];
+    is_found(Bug::OnlyRowsCount, coded, &accidents, "could be recovered before");
 }

@@ -41,12 +41,6 @@ impl World {
         self.state.lock().storage[host].metadata.clone()
     }
 
-    /// Replaces a storage node's metadata, as the rollback of a VM does; the node must be down.
-    #[cfg(test)]
-    pub(in crate::sim) fn set_metadata(&self, host: HostId, metadata: meta::memory::MemoryDisk) {
-        self.state.lock().storage[host].metadata = metadata;
-    }
-
     /// Puts an empty disk in the place of one; the node must be down.
     pub(in crate::sim) fn new_disk(&self, host: HostId, disk: usize) {
         let mut state = self.state.lock();

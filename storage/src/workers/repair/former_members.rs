@@ -4,6 +4,7 @@
 //! nodes for it.
 
 use super::resync_order::holders;
+use super::resync_queue::{Action, Task};
 use crate::node::Node;
 use futures::future::join_all;
 use hayloft_common::hash::Hash;
@@ -43,6 +44,24 @@ pub(crate) async fn complete_elsewhere(
         replicas(partition).iter().all(has_all)
     };
     partitions.iter().copied().filter(is_complete).collect()
+}
+
+/// Removes the tasks that would release a block of another node's partition while a replica of it lacks blocks.
+///
+/// A former replica that has lost its database has no references left to protect its blocks.
+pub(super) async fn keep_offered(node: &Node, tasks: &mut Vec<Task>) {
+    let layout = node.control.cluster.layout();
+    let former_partition = |task: &Task| {
+        let partition = layout.partition_of_key(task.block.as_bytes());
+        (matches!(task.action, Action::Release { .. }) && !layout.holds(node.id, partition))
+            .then_some(partition)
+    };
+    let partitions: BTreeSet<Partition> = tasks.iter().filter_map(former_partition).collect();
+    if partitions.is_empty() || node.control.planted.has(PlantedBug::OnlyRowsCount) {
+        return;
+    }
+    let complete = complete_elsewhere(node, &layout, &Vec::from_iter(partitions)).await;
+    tasks.retain(|task| former_partition(task).is_none_or(|partition| complete.contains(&partition)));
 }
 
 /// For each of the lost `blocks` that a node outside its replica set has something of, those nodes.

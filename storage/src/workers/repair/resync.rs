@@ -5,7 +5,7 @@
 //! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`), except for those at risk.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
 //! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.
-//! - Nothing is fetched for partitions that this node does not replicate.
+//! - Nothing is fetched for partitions that this node does not replicate. Their blocks are released only once the replicas lack none.
 //!
 //! Failures are retried indefinitely with a backoff per block, and an entry stays queued until it is done. The worker reads the queue
 //! repeatedly, in batches and in partition order. Apart from the queue, it only remembers the backoffs and which entries are waiting
@@ -104,7 +104,8 @@ impl Worker for Resync {
         if node.rows.plane().is_err() {
             return Ok(Next::After(IDLE));
         }
-        let page = self.read_page(background).await?;
+        let mut page = self.read_page(background).await?;
+        former_members::keep_offered(node, &mut page.tasks).await;
         self.tidy_queue(background, &page).await?;
         let (next, ended) = self.take_in(&page, report);
         let reads_ahead = self.reads_ahead(node, &page);
