@@ -68,30 +68,23 @@ impl BucketClient {
         result
     }
 
-    pub(super) async fn put(
-        &self,
-        key: &'static str,
-        retention: Option<Duration>,
-    ) -> Result<Version, Failure> {
+    pub(super) async fn put(&self, key: &str, retention: Option<Duration>) -> Result<Version, Failure> {
         let (generation, knobs) = (self.site.history.generation(), &self.site.world.knobs);
         let content = Named::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
         let class = (knobs.redundancy == Redundancy::Coding).then_some(StorageClass::Coded);
         let (mut metadata, body) = (content.metadata(), body(&content, 0..content.len, 0));
+        let name = key.to_owned();
         let done = self.call(("put", key), |env, gateway, bucket| async move {
             let until_ms = retention.map(|period| env.wall_millis() + period.as_millis() as u64);
             let retention = until_ms.map(|until_ms| Retention { mode: RetentionMode::Compliance, until_ms });
             metadata.set_lock(Lock { retention, legal_hold: None });
-            let put = PutObject { bucket, key: key.into(), metadata, checks: BodyChecks::default(), class };
+            let put = PutObject { bucket, key: name, metadata, checks: BodyChecks::default(), class };
             gateway.objects.put(put, body).await
         });
-        Ok(Version { key, content, put: done.await? })
+        Ok(Version { key: key.to_owned(), content, put: done.await? })
     }
 
-    pub(super) async fn delete(
-        &self,
-        key: &'static str,
-        version: Option<VersionName>,
-    ) -> Result<(), Failure> {
+    pub(super) async fn delete(&self, key: &str, version: Option<VersionName>) -> Result<(), Failure> {
         let operation = if version.is_some() { "delete version" } else { "delete" };
         let deletion = Deletion { key: key.into(), version, condition: None, bypass: true };
         self.call((operation, key), |_, gateway, bucket| async move {
@@ -130,19 +123,20 @@ impl BucketClient {
 
     async fn expect(&self, expected: &Version) {
         let Version { key, content, put: PutDone { version: name, .. } } = expected.clone();
-        let wrong = self.call(("get", key), |_, gateway, bucket| async move {
-            let object = gateway.objects.open_version(&bucket, key, name, None).await?;
+        let wrong = self.call(("get", &expected.key), |_, gateway, bucket| async move {
+            let object = gateway.objects.open_version(&bucket, &key, name, None).await?;
             read(object, &content, 0..u64::MAX).await
         });
         if let Some(what) = wrong.await.unwrap_or_else(|failure| Some(failure.to_string())) {
-            self.site.violated(key, format!("the protected version {name:?} is not intact: {what}"));
+            self.site
+                .violated(&expected.key, format!("the protected version {name:?} is not intact: {what}"));
         }
     }
 }
 
 #[derive(Clone)]
 pub(super) struct Version {
-    key: &'static str,
+    key: String,
     content: Named,
     put: PutDone,
 }
@@ -225,7 +219,7 @@ impl Archive {
             3 => client.delete(key, None).await,
             4..6 => {
                 let version = &self.locked[random.random_range(0..self.locked.len())];
-                client.delete(version.key, Some(version.put.version)).await
+                client.delete(&version.key, Some(version.put.version)).await
             }
             6 => self.apply_rules().await,
             7 => self.restore().await,

@@ -81,3 +81,19 @@ fn connections_return_when_all_mappings_vanish() {
         recovers_from(&site, || world.hosts().for_each(|host| world.network.drop_mappings(host, 3))).await;
     });
 }
+
+#[test]
+fn a_node_and_its_clone_do_not_displace_each_other_at_a_bridge_in_a_busy_loop() {
+    const BRIDGE: HostId = 3;
+    const TIME: Duration = Duration::from_secs(30);
+    behind_nat(Inbound::Dropped, &[1], |site| async move {
+        let world = &site.world;
+        // Without latency, a busy loop would stop simulated time instead of failing the test.
+        world.network.set_extra(BRIDGE, 1, Duration::from_millis(5));
+        let writes = || world.network.sent_by(BRIDGE).0;
+        let before = writes();
+        world.run_clone(1, TIME).await.unwrap();
+        let per_second = (writes() - before) / TIME.as_secs();
+        assert!(per_second < 150, "{per_second}");
+    });
+}

@@ -12,7 +12,11 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
+
+/// A seed that takes this long in real time is named, because a busy loop stops simulated time.
+const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
 const EVENTS: [&str; 4] = ["shares: ", "accident: ", "operator: ", "archive: "];
@@ -247,9 +251,27 @@ impl All<'_> {
                 return;
             }
             let began = clock.now();
-            let report = simulate(&self.args.options(seed));
+            let report = self.watch(seed, progress);
             self.note(seed, &report, clock.now().saturating_sub(began), progress);
         }
+    }
+
+    /// Runs a seed, and says so for as long as it seems stuck.
+    fn watch(&self, seed: u64, progress: &ProgressBar) -> Report {
+        std::thread::scope(|scope| {
+            let (_running, ended) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while ended.recv_timeout(SLOW_SEED) == Err(RecvTimeoutError::Timeout) {
+                    progress.suspend(|| {
+                        eprintln!(
+                            "seed {seed} is still running; watch it with: {} -v",
+                            self.args.replay(seed)
+                        )
+                    });
+                }
+            });
+            simulate(&self.args.options(seed))
+        })
     }
 
     fn note(&self, seed: u64, report: &Report, real: Duration, progress: &ProgressBar) {

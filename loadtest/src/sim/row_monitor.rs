@@ -12,7 +12,7 @@ use hayloft_storage::tables::stored::Stored;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of three copies.
+/// Of two or three copies.
 const WRITE_QUORUM: usize = 2;
 
 #[derive(Default)]
@@ -28,10 +28,17 @@ pub(super) fn start(world: &World) {
     world.on_commit(move |commit| {
         let mut seen = seen.lock();
         seen.note_blocks(commit);
-        for early in seen.early_rows(commit) {
+        for early in seen.early_rows(commit, || write_quorum(&reporter, commit.host)) {
             reporter.fault(format!("{} {early}", reporter.name(commit.host)));
         }
     });
+}
+
+/// An accident can leave a cluster with one copy.
+fn write_quorum(world: &World, host: HostId) -> usize {
+    let copies =
+        world.membership(host).map(|node| node.cluster().layout().current.parameters.replication_factor);
+    if copies == Some(1) { 1 } else { WRITE_QUORUM }
 }
 
 impl Seen {
@@ -52,7 +59,7 @@ impl Seen {
     }
 
     /// Rows that do not decode were damaged on purpose, and other checks deal with them.
-    fn early_rows(&mut self, commit: &Commit<'_>) -> Vec<String> {
+    fn early_rows(&mut self, commit: &Commit<'_>, quorum: impl Fn() -> usize) -> Vec<String> {
         let mut found = Vec::new();
         for (space, key, value) in commit.batch.iter() {
             let Some(value) = value.filter(|_| space == Space::Table(TableId::Object)) else { continue };
@@ -67,7 +74,7 @@ impl Seen {
             for block in entries.iter().map(|entry| entry.hash) {
                 let copies = self.blocks.get(&block).map_or(0, BTreeSet::len);
                 let references = self.references.get(&(block, version.blocks_id())).map_or(0, BTreeSet::len);
-                if copies.min(references) < WRITE_QUORUM {
+                if copies.min(references) < quorum() {
                     found.push(format!(
                         "stores the row of {:?} while block {block} has {copies} copies and {references} references",
                         row.key

@@ -1,6 +1,6 @@
 //! Accidents of operators and machines, beyond the one loss that a cluster promises to survive (`common/docs/data-safety.md`).
 //!
-//! They end a run. After each, these must hold, except for losses that a command named and the operator confirmed:
+//! They end a run, while a client keeps writing. After each, these must hold, except for losses that a command named and the operator confirmed:
 //!
 //! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
 //! - If the status says "healthy", every version is listed and can be read. Only a purge excuses one that is listed but unreadable.
@@ -12,6 +12,7 @@ mod inventory;
 mod recovery;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use super::archive::{Archive, BucketClient, YEAR};
 use super::clients::Site;
@@ -28,6 +29,7 @@ use recovery::{Confirmed, Operator, force_new_cluster};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::sleep;
+use writer::Writer;
 
 /// For the cluster to act on an accident, beyond the delays after which nodes drop partitions and blocks.
 const REACTION: Duration = Duration::from_secs(20);
@@ -68,11 +70,14 @@ async fn run(site: &Site, accidents: &[Accident]) -> anyhow::Result<()> {
     sleep(REACTION).await;
     let wanted = inventory::wanted(world).await?;
     let operator = Operator { site, wanted: &wanted, confirmed: Confirmed::default() };
+    let mut writer = Writer::new(plain.clone());
     let mut scene = Scene { site, operator, archive, plain, images, catalog };
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
         site.tally(&format!("accident: {}", accident.name()));
-        Box::pin(scene.step(*accident)).await.map_err(|error| error.context(format!("{accident:?}")))?;
+        Box::pin(scene.step(*accident, &mut writer))
+            .await
+            .map_err(|error| error.context(format!("{accident:?}")))?;
     }
     Ok(())
 }
@@ -119,11 +124,15 @@ struct Scene<'a> {
 }
 
 impl Scene<'_> {
-    async fn step(&mut self, accident: Accident) -> anyhow::Result<()> {
+    async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
         let (world, wanted) = (&self.site.world, self.operator.wanted);
         let before = self.damage(accident)?;
-        self.proceed(accident).await?;
-        sleep(REACTION + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
+        if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
+            writer.forget();
+        }
+        writer.during(Box::pin(self.proceed(accident))).await?;
+        writer.during(sleep(REACTION / 2)).await;
+        sleep(REACTION / 2 + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
         if accident == Accident::StartAll && world.storage_hosts().any(|host| world.is_refilling(host)) {
             sleep(world.knobs.workers.tombstone_settle).await;
         }
@@ -139,7 +148,7 @@ impl Scene<'_> {
             );
         }
         self.check_deleted().await?;
-        self.check_health().await
+        self.check_health(writer).await
     }
 
     /// The physical part of an accident. Returns what it has left.
@@ -240,7 +249,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    async fn check_health(&self) -> anyhow::Result<()> {
+    async fn check_health(&self, writer: &Writer) -> anyhow::Result<()> {
         if self.operator.health().await?.status != HealthStatus::Healthy {
             return Ok(());
         }
@@ -248,7 +257,7 @@ impl Scene<'_> {
         let wrong = match catalog::read(self.site, |version| self.operator.has_purged(version)).await {
             Err(what) => Some(what),
             Ok(_) if self.has_confirmed_loss() => None,
-            Ok(now) => {
+            Ok(mut now) => writer.take_from(&mut now).err().or_else(|| {
                 let changed = now
                     .keys()
                     .chain(self.catalog.keys())
@@ -256,7 +265,7 @@ impl Scene<'_> {
                 changed.map(|name| {
                     format!("{name} was {:?}, and is {:?}", self.catalog.get(name), now.get(name))
                 })
-            }
+            }),
         };
         wrong.map_or(Ok(()), |what| Err(anyhow::anyhow!("the status says \"healthy\", but {what}")))
     }
