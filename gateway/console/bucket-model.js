@@ -2,6 +2,7 @@
 
 import { act, read } from "./api.js";
 import { count } from "./format.js";
+import { keepsDenials } from "./policy.js";
 import { isSameDocument, retentionDays, unfilteredExpirations } from "./rules.js";
 import { confirmSave, say } from "./ui.js";
 
@@ -66,6 +67,7 @@ export class Bucket {
       await this.#confirmExpiringAll(document);
       await this.#confirmRetention(retentionDays(document));
     }
+    if (name === "policy" && typeof document === "string") await this.#confirmPolicy(document);
     const current = await read("GetBucketInfo", { id: this.info.id });
     if (!isSameDocument(current.settings?.[name], this.settings[name])) {
       throw new Error("Not saved, because this setting was changed elsewhere. Reload the page to see that change.");
@@ -88,6 +90,17 @@ export class Bucket {
       title: `Expire all objects of ${this.name}?`,
       text: `A rule has no filter. Objects that are already old enough are deleted now. ${outcome}`,
       action: "Expire objects",
+      kind: "danger",
+    });
+  }
+
+  /** @param {string} text */
+  async #confirmPolicy(text) {
+    if (!this.isProtected || keepsDenials(this.settings.policy, text)) return;
+    await confirmSave({
+      title: "Change the denials of a protected bucket?",
+      text: "A Deny statement was changed or removed. If that ends the protection, the bucket's keys can delete versions permanently.",
+      action: "Change policy",
       kind: "danger",
     });
   }

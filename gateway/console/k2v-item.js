@@ -1,7 +1,7 @@
 // Dialogs for one K2V item: its values, and adding, editing and deleting it.
 
 import { h } from "./dom.js";
-import { size } from "./format.js";
+import { count, size } from "./format.js";
 import { formatJson } from "./json.js";
 import { exists, readItem, writeItem } from "./k2v-api.js";
 import { asText, formatsOf, hexDump, parseValue, toHex } from "./k2v-value.js";
@@ -15,6 +15,7 @@ import { ask, button, complain, facts, iconButton, notice, say, segmented, show 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 /** A hex dump of more would slow the page down. */
 const DUMPED_BYTES = 16 * 1024;
+const NO_UNDO = "K2V keeps no earlier versions, so this cannot be undone.";
 
 /**
  * Partition and sort keys may be empty.
@@ -115,9 +116,18 @@ function editItem(item, value, changed) {
  * @param {Changed} changed
  */
 export function deleteItem(item, changed) {
-  const text = "K2V keeps no earlier versions, so this cannot be undone.";
-  const question = { title: `Delete the item ${keyText(item.sortKey)}?`, text, action: "Delete item", kind: "danger" };
-  ask(question, () => supersede(item, null, changed));
+  const title = `Delete the item ${keyText(item.sortKey)}?`;
+  ask({ title, text: NO_UNDO, action: "Delete item", kind: "danger" }, () => supersede(item, null, changed));
+}
+
+/**
+ * @param {Item} item
+ * @param {Uint8Array<ArrayBuffer>} value
+ * @param {Changed} changed
+ */
+function keepOnly(item, value, changed) {
+  const title = `Discard ${count(item.values.length - 1, "other value")}?`;
+  ask({ title, text: NO_UNDO, action: "Discard", kind: "danger" }, () => supersede(item, value, changed));
 }
 
 /**
@@ -178,7 +188,7 @@ export function showItem(item, changed) {
     return valueView(title, value, [
       iconButton("download", `Download ${title.toLowerCase()}`, () => download(value, item.sortKey || "value"), ""),
       button("Edit", () => editItem(item, value, done), "", { icon: "edit" }),
-      ...(isConflict ? [button("Keep only this", () => supersede(item, value, done))] : []),
+      ...(isConflict ? [button("Keep only this", () => keepOnly(item, value, done))] : []),
     ]);
   });
   const dialog = show(

@@ -1,6 +1,8 @@
 // Bucket policies that the console writes. They equal those of `hayloft bucket publish` and `bucket create --protect`,
 // so that either tool can change what the other made.
 
+import { isSameDocument } from "./rules.js";
+
 /** @typedef {{Sid?: string, Resource?: unknown, [field: string]: unknown}} Statement */
 /** @typedef {{Bucket: string, Policy: string}} PolicySetting `Bucket` is the name that the resources use. */
 /** @typedef {{prefix: string, list: boolean}} Publication */
@@ -57,6 +59,17 @@ export function publication(setting) {
   const canonical = (/** @type {Statement[]} */ statements) =>
     JSON.stringify(statements.map((statement) => Object.entries(statement).sort()));
   return canonical(own) === canonical(publicStatements(setting.Bucket, found)) ? found : "custom";
+}
+
+/**
+ * Whether the policy `text` has every Deny statement of `setting`, unchanged.
+ * @param {PolicySetting | undefined} setting
+ * @param {string} text valid JSON
+ */
+export function keepsDenials(setting, text) {
+  const kept = [JSON.parse(text)?.Statement ?? []].flat();
+  const denials = parse(setting).statements.filter((statement) => statement.Effect === "Deny");
+  return denials.every((denial) => kept.some((statement) => isSameDocument(statement, denial)));
 }
 
 /** @param {PolicySetting | undefined} setting */

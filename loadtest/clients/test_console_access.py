@@ -174,6 +174,7 @@ def test_k2v_writes_supersede_only_what_was_read(home: Cluster, browser: Browser
     expect(page.get_by_role("button", name="Keep only this")).to_have_count(2)
     check_page(page)
     press(page.locator(".k2v-value", has_text="light"), "Keep only this")
+    press(page.get_by_role("dialog", name="Discard 1 other value?"), "Discard")
     expect(page.get_by_role("dialog")).to_have_count(0)
     assert k2v.values("a/b", "theme") == [b"light"]
 

@@ -130,3 +130,20 @@ def test_meta_trust_shows_the_loss_before_it_is_confirmed(own_cluster: Cluster) 
     assert json.loads(cluster.ctl(*trust, check=False).stdout)["success"][node["node_id"]]["partitionsAtRisk"] == 256
     cluster.ctl(*trust, "--yes")
     wait_for(lambda: "nothing is lost" in command(cluster, *trust, code=1))
+
+
+def test_a_verification_without_a_quorum_says_why_it_waits(own_cluster: Cluster, tmp_path: pathlib.Path) -> None:
+    cluster = shares.start(own_cluster, gateways=1)
+    put(cluster.client(), "key", SIZE)
+    shares.wait_until_verified(cluster)
+    # The node with the lowest ID reads from a quorum to check its rows.
+    for node in sorted(shares.members(cluster), key=lambda node: str(node["node_id"]))[1:]:
+        shares.stop(node)
+    output = tmp_path / "verify.log"
+    with output.open("w") as file:
+        verify = subprocess.Popen([BIN / "hayloft", "--cluster", cluster.file, "verify"], stdout=file, stderr=file)
+    try:
+        wait_for(lambda: "cannot continue verifying" in output.read_text(), 60)
+    finally:
+        verify.kill()
+        verify.wait()

@@ -61,6 +61,7 @@ def test_a_peer_is_added_once_and_running_daemons_are_restarted(new: NewMachine,
     refused(hayloft(*add_peer), "not a member")
     parsed(hayloft(*machine.init_command(), "--json"))
     assert parsed(hayloft(*add_peer))["changed"] and not parsed(hayloft(*add_peer))["changed"]
+    assert "cannot be reached now" in parsed(hayloft(*add_peer))["warnings"][0]
     assert settings(machine, "storage")["bootstrap_peers"] == [closed_address]
     assert settings(machine, "gateway")["storage_peers"] == [closed_address, machine.address]
     env, log = fake_systemd(machine)

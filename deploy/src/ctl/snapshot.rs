@@ -88,7 +88,8 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
         (Some(SnapshotCommand::Drop { bucket, name, yes }), _) => {
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
-            confirm(*yes, &format!("drop the snapshot {name} of {bucket}"))?;
+            let loss = "after which lifecycle rules and clients can permanently delete the versions that only it retains";
+            confirm(*yes, &format!("drop the snapshot {name} of {bucket}, {loss}"))?;
             let body = DeleteBucketSnapshot { bucket_id: info.id, name: name.clone() };
             let json = client.post(Endpoint::DeleteBucketSnapshot, &[], &body).await?;
             Ok(Report::new(json, format!("Snapshot {name} of bucket {bucket} deleted.\n")))

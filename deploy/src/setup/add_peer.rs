@@ -11,6 +11,10 @@ use super::outcome::Outcome;
 use super::paths::{Kind, Paths};
 use super::services::{self, Started};
 use anyhow::Context as _;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
     let paths = Paths::new(&options.prefix)?;
@@ -45,6 +49,11 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
             Started::LeftToUser => format!("Restart hayloft-{}, so that it dials {peer}.", kind.name()),
         };
         outcome.say(line);
+    }
+    // Only a warning, because the peer may be set up afterwards.
+    let probe = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(&peer)).await;
+    if let Err(error) = probe.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
+        outcome.warn(format!("{peer} cannot be reached now: {error}. Check the name and the port forwarding; the daemons keep trying."));
     }
     outcome.next("On a gateway's machine, check that this one is up:", &["hayloft status".into()]);
     Ok(outcome)

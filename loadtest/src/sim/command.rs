@@ -266,7 +266,7 @@ impl All<'_> {
                         eprintln!(
                             "seed {seed} is still running; watch it with: {} -v",
                             self.args.replay(seed)
-                        )
+                        );
                     });
                 }
             });

@@ -6,14 +6,18 @@ use crate::ctl::report::Report;
 use crate::ctl::table::{Table, shown};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{Endpoint, LaunchRepairOperation, PerNode, RepairType, Verification};
+use hayloft_proto::admin::{
+    Endpoint, LaunchRepairOperation, ListWorkersRequest, PerNode, RepairType, Verification, Worker,
+};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 /// Between two looks at a verification that runs.
 const PAUSE: Duration = Duration::from_millis(500);
+/// After so many polls, the nodes are asked whether anything blocks them.
+const POLLS_PER_CHECK: u32 = 10;
 
 /// The one kind of pending work that nodes count in bytes.
 const DEAD_BYTES: &str = "dead bytes in packed files";
@@ -77,6 +81,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         return Ok(report(json, String::new(), &started));
     }
     let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
+    let (mut polls, mut reported) = (0, BTreeSet::new());
     loop {
         tokio::time::sleep(PAUSE).await;
         let (mut json, mut answers) =
@@ -86,9 +91,14 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             answers.success.remove(node);
             answers.error.insert(*node, error.clone());
         }
-        let running =
-            |(node, findings): (&NodeId, &Verification)| findings.running || findings.round <= round(node);
-        if answers.success.iter().any(running) {
+        for (node, _) in answers.success.extract_if(.., |node, findings| findings.round <= round(node)) {
+            answers.error.insert(node, "it restarted during the verification; run it again".to_owned());
+        }
+        if answers.success.values().any(|findings| findings.running) {
+            polls += 1;
+            if polls % POLLS_PER_CHECK == 0 {
+                report_blocked(client, verify, &mut reported).await;
+            }
             continue;
         }
         let lists = [TO_RESTORE, ACKNOWLEDGED].map(|list| (lost_objects(&list, &answers), list));
@@ -113,6 +123,28 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             report.refusal = Some(format!("verification found {wrong} problems"));
         }
         return Ok(report);
+    }
+}
+
+/// Says once for each node why its verification makes no progress.
+async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSet<NodeId>) {
+    // A token may be allowed to verify, but not to list workers.
+    let request = ListWorkersRequest::default();
+    let Ok((_, workers)) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, &verify.on, &request).await
+    else {
+        return;
+    };
+    for (node, workers) in workers.success {
+        let failing =
+            workers.into_iter().find(|worker| worker.name == "verify" && worker.consecutive_errors > 0);
+        let Some(error) = failing.and_then(|worker| worker.last_error) else { continue };
+        if reported.insert(node) {
+            eprintln!(
+                "Node {} cannot continue verifying: {}. Waiting for it; see `hayloft status`.",
+                node.short(),
+                shown(&error.message)
+            );
+        }
     }
 }
 

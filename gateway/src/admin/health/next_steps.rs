@@ -25,6 +25,11 @@ pub(super) fn has_majority(facts: &Facts, gone: impl Fn(NodeId) -> bool) -> bool
     2 * nodes.iter().filter(|id| !facts.is_removed(**id) && !gone(**id)).count() > nodes.len()
 }
 
+/// Whether the nodes that are up could agree on another layout.
+pub(super) fn has_live_majority(facts: &Facts) -> bool {
+    has_majority(facts, |id| !facts.nodes.get(&id).is_some_and(|node| node.connected))
+}
+
 fn step(text: impl Into<String>, commands: Vec<String>) -> NextStep {
     NextStep { text: text.into(), commands }
 }
@@ -58,7 +63,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
         return vec![step(text, Vec::new())];
     }
     let is_down = |id: NodeId| !facts.nodes.get(&id).is_some_and(|node| node.connected);
-    if !removed.is_empty() && !has_majority(facts, is_down) {
+    if !removed.is_empty() && !has_live_majority(facts) {
         let nodes = layout.storage_nodes();
         let down: Vec<String> = nodes
             .iter()

@@ -4,7 +4,7 @@
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
-use super::next_steps::has_majority;
+use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed;
 use crate::http::tls::Renewal;
@@ -103,11 +103,6 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
              info` names their objects, and `hayloft block purge` gives them up."
         ),
     ))
-}
-
-/// Whether the nodes that are up could agree on another layout.
-fn has_live_majority(facts: &Facts) -> bool {
-    has_majority(facts, |id| !facts.nodes.get(&id).is_some_and(|node| node.connected))
 }
 
 fn advice_while_down(facts: &Facts, id: NodeId, is_machine: bool) -> &'static str {
