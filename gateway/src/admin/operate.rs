@@ -283,10 +283,19 @@ impl Admin {
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
         let layout = cluster.layout();
+        // A former replica may be offering the block, and the present ones not have fetched it yet.
+        let partition = layout.partition_of_key(hash.as_bytes());
+        let others: Vec<NodeId> = (self.monitor.facts().nodes.iter())
+            .filter(|(id, node)| {
+                node.connected && !node.removed && !node.bridge_only && !layout.holds(**id, partition)
+            })
+            .map(|(id, _)| *id)
+            .collect();
         let is_given_up = |node: NodeId| {
-            cluster.pool().trust().role_of(node).is_err() || !layout.newest().roles.contains_key(&node)
+            let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
+            has_left || cluster.pool().trust().role_of(node).is_err()
         };
-        let unanswered = match fetch::block(cluster, hash, length, None, open).await {
+        let unanswered = match fetch::block_also_from(cluster, (hash, &others), length, None, open).await {
             Ok(_) => {
                 return Err(AdminError::bad(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"

@@ -17,6 +17,18 @@ fn a_former_node_is_needed_while_members_lack_blocks() {
 }
 
 #[test]
+fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
+    let mut facts = cluster(&[0], 1);
+    facts.nodes.insert(id(1), good_node(1));
+    for (used_bytes, lost_blocks, is_needed) in [(1, 0, false), (0, 1, false), (1, 1, true)] {
+        report(&mut facts, 1).used_bytes = Some(used_bytes);
+        report(&mut facts, 0).lost_blocks = lost_blocks;
+        assert_eq!(!removal_risks(&facts, id(1)).is_empty(), is_needed);
+        assert_eq!(assess(&facts).advice.iter().any(|advice| advice.contains("Keep n1")), is_needed);
+    }
+}
+
+#[test]
 fn a_node_that_refuses_a_forced_layout_is_not_removed_unasked() {
     let mut facts = cluster(&[0], 1);
     facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });

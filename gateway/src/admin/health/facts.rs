@@ -291,6 +291,15 @@ impl Facts {
         })
     }
 
+    /// Whether a connected node without a role has blocks, while the members have lost some.
+    pub(super) fn may_offer_lost_blocks(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| {
+            let is_former = !(node.removed || node.bridge_only || self.layout.has_role(id));
+            let has_blocks = node.current().is_none_or(|report| report.used_bytes != Some(0));
+            node.connected && is_former && has_blocks && self.lost_blocks() > 0
+        })
+    }
+
     /// Why no first layout may be applied: a node would take the blocks of its lost database for garbage.
     pub fn first_layout_risk(&self) -> Option<String> {
         let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);

@@ -90,11 +90,17 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
 
 fn lost_blocks(facts: &Facts) -> Option<Problem> {
     let count = Some(facts.lost_blocks()).filter(|count| *count > 0)?;
-    let former = facts.nodes.keys().filter(|id| facts.may_have_last_copies(**id));
-    let first = former.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next);
-    let first = first
-        .map(|names| format!("First bring back {names}, which may still have them. "))
-        .unwrap_or_default();
+    let names = |is_named: fn(&Facts, NodeId) -> bool| {
+        let named = facts.nodes.keys().filter(|id| is_named(facts, **id));
+        named.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next)
+    };
+    let first = match (names(Facts::may_offer_lost_blocks), names(Facts::may_have_last_copies)) {
+        (Some(names), _) => format!(
+            "Keep {names} running, and wait while that number falls: blocks found there are being fetched. "
+        ),
+        (None, Some(names)) => format!("First bring back {names}, which may still have them. "),
+        (None, None) => String::new(),
+    };
     Some(problem(
         UNREADABLE_OBJECT,
         "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
@@ -224,8 +230,8 @@ fn split(facts: &Facts, name: &str, side: Split) -> Problem {
             format!(
                 "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
             ),
-            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise stop that node. Keep its \
-             disks and its database until you miss nothing: without the database, it erases its blocks.",
+            "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise keep that node's \
+             disks and database until you miss nothing. To use its blocks, see \"Fetch blocks from an abandoned node\" in the manual.",
         ),
     };
     problem(FORCED_LAYOUT, what, advice)

@@ -27,6 +27,12 @@ pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
 
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout;
+    if facts.may_offer_lost_blocks(node) {
+        return Some(
+            "It may have the only copy of blocks that the other nodes are still fetching. First wait until `hayloft verify` succeeds."
+                .to_owned(),
+        );
+    }
     if !layout.has_role(node) {
         return facts.may_have_last_copies(node).then(|| {
             "It may have the only copy of data that the other nodes lack, and could never offer it again. First bring it back into the \

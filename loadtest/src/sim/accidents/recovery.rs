@@ -148,7 +148,10 @@ impl<'a> Operator<'a> {
     pub(super) async fn run(&mut self, command: Command) -> Result<(), AdminFailure> {
         let Command::Purge(block) = command else { return command.run(self.site, 0).await };
         let (world, layout) = (self.world(), self.layout()?);
-        let is_given_up = |host: HostId| !layout.newest().roles.contains_key(&world.id(host));
+        let unreachable = self.unreachable();
+        let is_given_up = |host: HostId| {
+            unreachable.contains(&host) && !layout.newest().roles.contains_key(&world.id(host))
+        };
         let before = Inventory::take(world, self.wanted).map(|all| all.without(is_given_up));
         let result = command.run(self.site, 0).await;
         // A purge that fails may have deleted some of the versions.

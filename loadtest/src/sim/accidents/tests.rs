@@ -4,6 +4,7 @@ use super::{Accident, run};
 use crate::sim::admin::AdminClient;
 use crate::sim::clients::{BUCKET, Site};
 use crate::sim::commands::Command;
+use crate::sim::inspect;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Redundancy};
@@ -308,4 +309,33 @@ fn abandoned_nodes_that_lose_their_databases_keep_the_fragments_that_the_survivo
         Accident::Command(Command::Repair(RepairType::Blocks)),
     ];
     is_found(Bug::OnlyRowsCount, coded, &accidents, "could be recovered before");
+}
+
+#[test]
+fn a_block_is_purged_only_when_no_former_replica_offers_it() {
+    let coded = |knobs: &mut Knobs| {
+        (knobs.victims, knobs.versions, knobs.redundancy) = (None, false, Redundancy::Coding)
+    };
+    on_a_changed_cluster((None, &[Duration::ZERO], true), coded, |site| async move {
+        let world = &site.world;
+        assert!(site.put("t", 0, "key", BLOCK as u64, 0).await);
+        sleep(2 * MINUTE).await;
+        world.crash(1, true, 0);
+        world.crash(2, true, 0);
+        force(world, 0).await;
+        // Only the gateway reaches the former replica, so the survivor cannot fetch its fragment.
+        world.network.cut(&[(0, 1), (1, 0)]);
+        world.metadata(1).wipe();
+        restart(world, 1).await;
+        let index = inspect::index(&*world.node(0).unwrap().rows.engine.snapshot()).unwrap();
+        let purge = Command::Purge(index.into_keys().next().unwrap());
+        let refusal = purge.run(&site, 0).await.unwrap_err();
+        assert!(refusal.to_string().contains("can be read"), "{refusal}");
+
+        world.crash(1, true, 0);
+        (0..world.knobs.disks).for_each(|disk| world.new_disk(1, disk));
+        world.metadata(1).wipe();
+        restart(world, 1).await;
+        purge.run(&site, 0).await.unwrap();
+    });
 }
