@@ -314,7 +314,7 @@ fn abandoned_nodes_that_lose_their_databases_keep_the_fragments_that_the_survivo
 #[test]
 fn a_block_is_purged_only_when_no_former_replica_offers_it() {
     let coded = |knobs: &mut Knobs| {
-        (knobs.victims, knobs.versions, knobs.redundancy) = (None, false, Redundancy::Coding)
+        (knobs.victims, knobs.versions, knobs.redundancy) = (None, false, Redundancy::Coding);
     };
     on_a_changed_cluster((None, &[Duration::ZERO], true), coded, |site| async move {
         let world = &site.world;
