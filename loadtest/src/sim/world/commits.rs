@@ -16,10 +16,22 @@ pub(in crate::sim) struct Commit<'a> {
 pub(super) type CommitHook = Arc<dyn Fn(&Commit<'_>) + Send + Sync>;
 
 /// An engine that calls `hook` after each commit, before any other task runs.
-pub(super) struct ObservedEngine {
-    pub(super) host: HostId,
-    pub(super) inner: Arc<dyn Engine>,
-    pub(super) hook: CommitHook,
+pub(super) fn observed(
+    host: HostId,
+    engine: impl Engine + 'static,
+    hook: Option<CommitHook>,
+) -> Arc<dyn Engine> {
+    let inner = Arc::new(engine);
+    match hook {
+        Some(hook) => Arc::new(ObservedEngine { host, inner, hook }),
+        None => inner,
+    }
+}
+
+struct ObservedEngine {
+    host: HostId,
+    inner: Arc<dyn Engine>,
+    hook: CommitHook,
 }
 
 impl View for ObservedEngine {

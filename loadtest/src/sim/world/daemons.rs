@@ -1,6 +1,6 @@
 //! Starts and crashes the simulated hosts and their daemons.
 
-use super::commits::ObservedEngine;
+use super::commits::observed;
 use super::{Front, PARAMETERS, Standing, World, address};
 use crate::sim::knobs::rng;
 use crate::sim::log::FAULT;
@@ -145,12 +145,8 @@ impl World {
             let hook = state.commit_hook.clone();
             let storage = &mut state.storage[host];
             storage.restart = false;
-            let mut engine: Arc<dyn Engine> =
-                Arc::new(storage.metadata.open().context("the metadata engine does not open")?);
-            if let Some(hook) = hook {
-                engine = Arc::new(ObservedEngine { host, inner: engine, hook });
-            }
-            (engine, storage.disks.clone(), storage.running.clone())
+            let engine = storage.metadata.open().context("the metadata engine does not open")?;
+            (observed(host, engine, hook), storage.disks.clone(), storage.running.clone())
         };
         let parts = self.storage_parts(host, env.clone(), engine, &data_disks)?;
         let (this, knobs) = (self.clone(), self.knobs.encryption);

@@ -1,5 +1,6 @@
 //! Snapshots of a storage node's virtual machine, from which it is restored or cloned.
 
+use super::commits::observed;
 use super::daemons::Gone;
 use super::{World, address};
 use crate::sim::net::HostId;
@@ -50,7 +51,9 @@ impl World {
             net: Arc::new(self.network.host(host)),
         };
         let Image { metadata, disks } = self.image(original);
-        let parts = self.storage_parts(original, env, Arc::new(metadata.open()?), &disks)?;
+        // The clone can take the original's place in a quorum.
+        let engine = observed(original, metadata.open()?, self.state.lock().commit_hook.clone());
+        let parts = self.storage_parts(original, env, engine, &disks)?;
         let clone = daemon::start(Parts { rpc_bind_addr: address(host), ..parts }).await?;
         self.attach(original, &clone.node.control.cluster);
         tokio::time::sleep(time).await;
