@@ -252,8 +252,12 @@ impl Admin {
     /// snapshot protects is kept, and its loss is acknowledged.
     pub(super) async fn purge_blocks(&self, call: &Call) -> Result<PurgedBlocks, AdminError> {
         let blocks: BTreeSet<Hash> = call.json()?;
+        let connected: Vec<NodeId> = (self.monitor.facts().nodes.iter())
+            .filter(|(_, node)| node.connected && !node.removed && !node.bridge_only)
+            .map(|(id, _)| *id)
+            .collect();
         for block in &blocks {
-            self.refuse_readable(*block).await?;
+            self.refuse_readable(*block, &connected).await?;
         }
         let (mut out, mut kept) = (PurgedBlocks::default(), BTreeSet::new());
         for block in blocks {
@@ -278,19 +282,15 @@ impl Admin {
         Ok(out)
     }
 
-    async fn refuse_readable(&self, hash: Hash) -> Result<(), AdminError> {
+    async fn refuse_readable(&self, hash: Hash, connected: &[NodeId]) -> Result<(), AdminError> {
         let open = |envelope: bytes::Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(drop);
         let length = Length { expected: DEFAULT_BLOCK_SIZE, max: 2 * MAX_BLOCK_SIZE };
         let cluster = self.membership.cluster();
         let layout = cluster.layout();
         // A former replica may be offering the block, and the present ones not have fetched it yet.
         let partition = layout.partition_of_key(hash.as_bytes());
-        let others: Vec<NodeId> = (self.monitor.facts().nodes.iter())
-            .filter(|(id, node)| {
-                node.connected && !node.removed && !node.bridge_only && !layout.holds(**id, partition)
-            })
-            .map(|(id, _)| *id)
-            .collect();
+        let others: Vec<NodeId> =
+            connected.iter().copied().filter(|id| !layout.holds(*id, partition)).collect();
         let is_given_up = |node: NodeId| {
             let has_left = !layout.newest().roles.contains_key(&node) && !others.contains(&node);
             has_left || cluster.pool().trust().role_of(node).is_err()

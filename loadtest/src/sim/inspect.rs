@@ -36,6 +36,7 @@ use std::sync::Arc;
 pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<ClusterView> {
     let (mut nodes, keys) = (Vec::new(), world.cluster_keys());
     let mut newest: Option<Arc<ActiveLayout>> = None;
+    let incomplete = incomplete_anywhere(world)?;
     for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
         let node = world.node(host).with_context(|| format!("{} is not up", world.name(host)))?;
         let layout = node.control.cluster.layout();
@@ -58,7 +59,7 @@ pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<
         }
         newest = Some(layout);
         nodes.push(
-            look_at(world, host, &node, keys.as_ref(), with_blocks)
+            look_at(world, host, &node, keys.as_ref(), &incomplete, with_blocks)
                 .await
                 .with_context(|| world.name(host))?,
         );
@@ -133,6 +134,7 @@ async fn look_at(
     host: HostId,
     node: &Arc<Node>,
     keys: Option<&Keys>,
+    incomplete: &BTreeSet<Partition>,
     with_blocks: bool,
 ) -> anyhow::Result<NodeView> {
     let engine = node.rows.engine.snapshot();
@@ -140,7 +142,9 @@ async fn look_at(
     let now_micros = world.earliest_clock();
     let keeps_items = world.knobs.keeps_item_tombstones();
     let inventions = world.forger.inventions();
-    let offered = offered_partitions(world, node)?;
+    let layout = node.control.cluster.layout();
+    let offered: BTreeSet<Partition> =
+        incomplete.iter().copied().filter(|partition| !layout.holds(node.id, *partition)).collect();
     let mut reader = Reader {
         offered: &offered,
         view: &*engine,
@@ -190,21 +194,19 @@ async fn look_at(
             view.copies.values_mut().for_each(|wrong| *wrong = None);
         }
     }
-    let layout = node.control.cluster.layout();
     view.copies.retain(|block, _| !offered.contains(&layout.partition_of_key(&block.0)));
     Ok(view)
 }
 
-/// The former partitions that a node rightly keeps, because a present replica lacks a block. That lasts an hour for the block of a
+/// The partitions of which a replica lacks a block, so that former replicas rightly keep them. That lasts an hour for the block of a
 /// failed write. If an object needs the block, the check of that replica fails.
-fn offered_partitions(world: &World, node: &Node) -> anyhow::Result<BTreeSet<Partition>> {
-    let (layout, mut offered) = (node.control.cluster.layout(), BTreeSet::new());
-    let others = world.storage_hosts().filter(|host| !world.is_gone(*host));
-    for other in others.filter_map(|host| world.node(host)) {
-        offered.extend(incomplete_partitions(&other, &*other.rows.engine.snapshot())?);
+fn incomplete_anywhere(world: &World) -> anyhow::Result<BTreeSet<Partition>> {
+    let mut incomplete = BTreeSet::new();
+    for node in world.storage_hosts().filter(|host| !world.is_gone(*host)).filter_map(|host| world.node(host))
+    {
+        incomplete.extend(incomplete_partitions(&node, &*node.rows.engine.snapshot())?);
     }
-    offered.retain(|partition| !layout.holds(node.id, *partition));
-    Ok(offered)
+    Ok(incomplete)
 }
 
 pub(super) fn index(view: &dyn View) -> anyhow::Result<BTreeMap<Hash, Location>> {

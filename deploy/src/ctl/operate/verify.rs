@@ -108,6 +108,12 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let wrong = count_wrong(&answers);
         let text = format!("{}{listed}\n{}", found(&answers), verdict(&answers, wrong));
         if let Some(json) = json.as_object_mut() {
+            json.insert("error".into(), json!(answers.error));
+            if let Some(Value::Object(success)) = json.get_mut("success") {
+                for node in answers.error.keys() {
+                    success.remove(&node.to_string());
+                }
+            }
             for (lost, list) in &lists {
                 let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
                 json.insert(list.field.into(), objects.collect());

@@ -231,7 +231,7 @@ fn split(facts: &Facts, name: &str, side: Split) -> Problem {
                 "Storage node {name} refuses this cluster's forced layout, and keeps the data from before."
             ),
             "If `force-new-cluster` was a mistake, undo it now: what is written here exists nowhere else. Otherwise keep that node's \
-             disks and database until you miss nothing. To use its blocks, see \"Fetch blocks from an abandoned node\" in the manual.",
+             disks and database until you miss nothing: without the database, it erases its blocks. To use them, see \"Fetch blocks from an abandoned node\" in the manual.",
         ),
     };
     problem(FORCED_LAYOUT, what, advice)
